@@ -106,6 +106,7 @@ use storage::new_volumes::VolumeUsers;
 use storage::paused_writers::PauseCounts;
 pub use storage::project_directories::Conflicts;
 use storage::project_directories::ProjectDirectories;
+use storage::start_gate::StartGate;
 use storage::volume_inventory::VolumeInventory;
 pub(crate) use storage::volume_inventory::{list_volumes, list_volumes_with_data};
 use storage::volume_sizes::VolumeSizes;
@@ -227,6 +228,7 @@ pub struct Worker {
     volumes: VolumeInventory,
     /// Tasks that use each volume.
     volume_users: Arc<VolumeUsers>,
+    start_gate: StartGate,
     volume_sizes: VolumeSizes,
     /// Writable bind mounts of Compose projects' files, which are stored as volumes.
     project_directories: Arc<ProjectDirectories>,
@@ -309,6 +311,7 @@ impl Worker {
             image_directories: Arc::default(),
             data_memory: DataMemory::open(&components.node_config.data_dir),
             copy_pauses: PauseCounts::default(),
+            start_gate: StartGate::default(),
             moving_tasks: Mutex::default(),
             // Commands outlive an agent, so any recovered task may have some.
             entered_tasks: Mutex::new(tasks.keys().copied().collect()),

@@ -42,6 +42,7 @@ mod project_mounts;
 mod shared_writers;
 mod sightings;
 mod standby_volumes;
+pub(super) mod start_gate;
 mod tmpfs_modes;
 pub(super) mod volume_inventory;
 pub(super) mod volume_job;

@@ -6,8 +6,8 @@ use std::{collections::BTreeSet, time::Duration};
 use wharf_cluster::{
     ids::Timestamp,
     model::{
-        Commit, Progress, ReleaseOrigin, ReleaseOutcome, RolloutState, Service, Slot, Stack, TaskTemplate,
-        Volume,
+        Commit, ImageParts, Progress, ReleaseOrigin, ReleaseOutcome, RolloutState, Service, Slot, Stack,
+        TaskTemplate, Volume,
     },
     releases::{
         Kept, RiskKind, find_undo_risk, list_kept_by_release, plan_service_undo, plan_stack_undo,
@@ -200,9 +200,29 @@ fn has_version_failed(stack: &Stack, service: &str, created: Timestamp) -> bool 
 pub fn explain_rollback(problem: &mut Problem, state: &State, service: &Service) {
     let Some(stack) = state.stack(&service.name.stack) else { return };
     let mut changes = stack.list_changes(&service.name.service);
-    let Some((rollback, _)) = changes.find(|(release, _)| release.origin == ReleaseOrigin::Rollback) else {
+    let Some((rollback, change)) = changes.find(|(release, _)| release.origin == ReleaseOrigin::Rollback)
+    else {
         return;
     };
+    let is_by_user =
+        |number: &u64| stack.release(*number).is_some_and(|own| own.origin == ReleaseOrigin::Apply);
+    let has_same_tag = change.before.as_ref().is_some_and(|failed| {
+        let new = ImageParts::split(&failed.template.container.image);
+        let old = ImageParts::split(&service.spec.template.container.image);
+        !failed.rollback_hints.is_built
+            && (old.repository, old.tag) == (new.repository, new.tag)
+            && old.digest != new.digest
+    });
+    // An apply keeps the present image of such a tag.
+    if has_same_tag
+        && rollback.undoes.iter().all(is_by_user)
+        && let Some(index) = problem.remedies.iter().position(|remedy| remedy.kind() == RemedyKind::Apply)
+    {
+        problem.remedies[index] =
+            offer_apply("To stay with the present image, or after a change of the file:");
+        let text = "To try the new image of its tag again, once the cause is corrected:";
+        problem.remedies.insert(index, advise(text, &["update", &stack.name]));
+    }
     let undone = Vec::from_iter(rollback.undoes.iter().map(u64::to_string));
     append_sentence(problem, &format!("Release {} was taken back.", undone.join(", ")));
     for Kept { name, fate, reason } in

@@ -319,7 +319,7 @@ pub struct Cp {
     /// Copy from this snapshot of the volume
     #[arg(long, value_name = "NAME", group = "origin")]
     pub snapshot: Option<String>,
-    /// Copy from the restore point that this release has taken of the volume
+    /// Copy from the restore point with the data of this release, as its stack's history lists it
     #[arg(long, value_name = "RELEASE", group = "origin")]
     pub point: Option<u64>,
     /// Copy the target of a symbolic link instead of the link

@@ -91,8 +91,8 @@ volumes: {{db: {{}}, unused: {{}}, cache: {{x-wharf-backup: false}}}}
     cluster.apply(&file.replace(&image, &updated));
     write("after");
     let target = cluster.path("of-point");
-    cluster.expect_refusal(&format!("cp --point 1 wiki_db:/rows {target}"), "the releases with one: 2");
-    cluster.run_line(&format!("cp --point 2 wiki_dir.uploads:/d/a1.txt {target}"));
+    cluster.expect_refusal(&format!("cp --point 2 wiki_db:/rows {target}"), "the releases with one: 1");
+    cluster.run_line(&format!("cp --point 1 wiki_dir.uploads:/d/a1.txt {target}"));
     assert_eq!(fs::read_to_string(&target).expect("read a file"), "before\n");
 }
 

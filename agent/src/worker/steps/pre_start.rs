@@ -210,6 +210,7 @@ impl Runner {
         .map_err(PreparationFailure::temporary)?;
         let request =
             CreateRequest { spec: container, runtime: prepared.runtime.clone(), log: LogOptions::default() };
+        let _passage = Box::pin(worker.pass_start_gate(task)).await;
         // From here on, the step may write to the task's volumes.
         worker.volume_users.mark_used(self.id);
         self.never_started = false;

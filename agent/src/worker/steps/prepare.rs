@@ -594,6 +594,7 @@ impl Worker {
             volume_users.mark_filled(id);
             created
         };
+        let _passage = Box::pin(self.pass_start_gate(task)).await;
         let created = tokio::task::spawn_blocking(create).await;
         Ok(created.map_err(PreparationFailure::temporary)??)
     }

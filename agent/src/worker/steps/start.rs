@@ -68,6 +68,8 @@ impl Runner {
         {
             return self.report_failure(PreparationFailure::temporary(anyhow::Error::from(error))).await;
         }
+        let worker = self.worker.clone();
+        let _passage = Box::pin(run_with_permit(&mut self.permit, worker.pass_start_gate(task))).await;
         // Waiting for the other tasks may have taken long, and the machine may be shutting down by now.
         self.block_during_shutdown(Step::Start).await;
         let Some(request) = self.prepared.as_ref().map(PreparedContainer::create_request) else { return };

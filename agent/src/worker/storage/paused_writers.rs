@@ -37,6 +37,8 @@ pub(super) struct PausedWriters {
     /// Set if a task has mounted the volume or started with it since the pause. That task may have ended
     /// already, so `list_writers` would miss it.
     has_new_user: Arc<AtomicBool>,
+    /// Holds other tasks back.
+    _gate: Arc<String>,
 }
 
 impl PausedWriters {
@@ -45,11 +47,13 @@ impl PausedWriters {
         // This runs in a Tokio task of its own, so that a cancelled caller cannot leave a container paused
         // without a record.
         let pausing = tokio::spawn(async move {
+            let gate = worker.close_start_gate(&volume).await;
             let has_new_user = worker.volume_users.watch(&volume);
             let mut paused = PausedWriters {
                 worker: worker.clone(),
                 volume,
                 has_new_user,
+                _gate: gate,
                 writers: Vec::new(),
                 to_resume: Vec::new(),
             };
@@ -66,7 +70,13 @@ impl PausedWriters {
                 let failed = || format!("cannot pause task {task}");
                 fs::write(worker.find_pause_mark(task), "").with_context(failed)?;
                 if !is_paused {
-                    worker.set_paused(task, true).await.with_context(failed)?;
+                    match worker.set_paused(task, true).await {
+                        // Its program has just ended, and writes no more.
+                        Err(RuntimeError::NotFound(_) | RuntimeError::NotRunning(_)) => {
+                            paused.writers.retain(|other| *other != task)
+                        }
+                        result => result.with_context(failed)?,
+                    }
                 }
             }
             Ok(paused)

@@ -177,7 +177,10 @@ impl Survey<'_> {
         }
         let name = &self.inquiry.service.name;
         if let Some(build) = find_rolled_back_build(self.state, name, &new_image, /* commit */ None) {
-            row.notes.push(format!("the new image was rolled back in release {}", build.release));
+            row.notes.push(format!(
+                "the new image of its tag was rolled back with release {}, and an update tries it again",
+                build.undone
+            ));
         }
         let images =
             [(self.get_image(), row.version.as_str()), (new_image.as_str(), row.new_version.as_str())];

@@ -155,7 +155,7 @@ pub(super) fn describe_default_restarts(
 /// Returns a warning for each service that gets a build which was rolled back.
 pub(super) fn describe_rolled_back_builds(state: &State, spec: &StackSpec) -> Vec<PlannedNote> {
     let warnings = list_rolled_back_builds(state, spec).into_iter().map(|build| {
-        let text = format!("this build was rolled back in release {}", build.release);
+        let text = format!("this build was rolled back with release {}", build.undone);
         PlannedNote::warning(NoteKind::Image, build.service, text)
     });
     warnings.collect()

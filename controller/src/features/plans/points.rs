@@ -62,7 +62,7 @@ fn describe_update(state: &State, stack: &str, point: &RestorePoint, planned: &P
             _ => format!(", and {} are stopped", name_data(&writers)),
         };
         text += &format!(
-            "Until the new version is ready, requests to routes wait, published ports admit nobody{stops}. If it \
+            "Until the new version is ready, clients are held back{stops}. If it \
              fails before that, the data returns by itself"
         );
     }
@@ -85,8 +85,7 @@ fn describe_update(state: &State, stack: &str, point: &RestorePoint, planned: &P
             format!("the cluster makes none of {}", name_data(&planned.without_backup))
         };
         texts.push(format!(
-            "a point does not copy gigabytes of files that never change. If the new version rewrites one of these \
-             in place, the return needs a backup, and {remedy}"
+            "if the data has gigabytes of unchanged files, a return may need a backup, and {remedy}"
         ));
     }
     texts

@@ -274,6 +274,15 @@ impl Stack {
         Some((release, release.point.as_deref()?))
     }
 
+    /// Returns the number by which users know a point: that of the last release whose data it has. The next
+    /// release takes and stores it.
+    #[must_use]
+    pub fn find_point_number(&self, point: &RestorePoint) -> u64 {
+        let earlier =
+            self.releases.iter().map(|release| release.number).rfind(|number| *number < point.first);
+        earlier.unwrap_or(point.first.saturating_sub(1))
+    }
+
     /// Returns the points of all releases, newest first.
     pub fn list_points(&self) -> impl Iterator<Item = (&Release, &RestorePoint)> {
         self.releases.iter().rev().filter_map(|release| Some((&**release, release.point.as_deref()?)))

@@ -13,6 +13,8 @@ pub struct RolledBackBuild {
     pub service: ServiceName,
     /// Number of the release that has taken the build back.
     pub release: u64,
+    /// Number of the last release that was taken back with it.
+    pub undone: u64,
     /// Image that the service has now.
     pub present: String,
 }
@@ -70,6 +72,7 @@ pub fn find_rolled_back_build(
     (release.origin.is_return() && (is_same_tag || is_same_commit)).then(|| RolledBackBuild {
         service: name.clone(),
         release: release.number,
+        undone: release.undoes.last().copied().unwrap_or(release.number),
         present: present.clone(),
     })
 }

@@ -221,18 +221,23 @@ impl Domain for Points {
     fn describe(&self, state: &State, event: &Event) -> Option<Content> {
         let Event::PointChanged { stack, number, point } = event else { return None };
         let earlier = state.stack(stack)?.release(*number)?.point.as_deref()?;
+        let owner = state.stack(stack)?;
+        let shown = owner.find_point_number(point);
         let (action, message) = match (point.step, &point.restores) {
             (step, _) if step == earlier.step => return None,
-            (PointStep::Failed, _) => ("point failed", format!("release {number}: {}", point.failure)),
+            (PointStep::Failed, _) => ("point failed", format!("before release {number}: {}", point.failure)),
             _ if point.omissions != earlier.omissions => {
-                ("data left out", format!("of the point of release {number}: {}", point.omissions.join("; ")))
+                ("data left out", format!("of the point of release {shown}: {}", point.omissions.join("; ")))
             }
-            (PointStep::Expired, _) => ("point expired", format!("release {number}")),
+            (PointStep::Expired, _) => ("point expired", format!("release {shown}")),
             (PointStep::Starting, Some(restored)) => {
-                ("data returned", format!("to the restore point of release {}", restored.release))
+                let source = owner.release(restored.release).and_then(|release| release.point.as_deref());
+                let shown = source
+                    .map_or(restored.release.saturating_sub(1), |source| owner.find_point_number(source));
+                ("data returned", format!("to the restore point of release {shown}"))
             }
             (_, None) if earlier.taken.is_none() && point.taken.is_some() => {
-                ("point taken", format!("release {number}"))
+                ("point taken", format!("release {shown}, before release {number}"))
             }
             _ => return None,
         };

@@ -68,6 +68,9 @@ async fn update_stack(client: &Client, args: &Update, wait_timeout: Duration) ->
     let changed = client.prepare_new_images(stack, &rows).await?;
     if !changed.services.is_empty() {
         apply_changes(client, changed, version, outdated::warn_of_pins(&rows), args, wait_timeout).await?;
+        if !args.plan {
+            Box::pin(outdated::renew_notes(client, stack, &mut rows)).await;
+        }
     }
     outdated::print_lines_to_change(&rows)?;
     // The update is complete without the higher tags.

@@ -104,6 +104,21 @@ pub(crate) fn warn_of_pins(rows: &[ServiceImages]) -> Vec<PlannedNote> {
     unsure.map(|row| PlannedNote::warning(NoteKind::Image, &row.service, text)).collect()
 }
 
+/// Drops the notes about images that an update has installed, which would seem to be about the higher tags.
+pub(crate) async fn renew_notes(client: &Client, stack: &str, rows: &mut [ServiceImages]) {
+    if !rows.iter().any(|row| row.is_installable && !row.file_images.is_empty() && !row.notes.is_empty()) {
+        return;
+    }
+    // The update is complete, so a failure only leaves the earlier notes.
+    for present in check(client, stack).await.unwrap_or_default() {
+        if present.tags_error.is_empty()
+            && let Some(row) = rows.iter_mut().find(|row| row.service == present.service)
+        {
+            row.notes = present.notes;
+        }
+    }
+}
+
 /// Prints the lines of the Compose file with which services get what an update does not install.
 ///
 /// # Errors

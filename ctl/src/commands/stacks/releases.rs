@@ -67,6 +67,14 @@ pub(crate) async fn print_history(
     print_line(table.render().trim_end())
 }
 
+/// Returns the time of the restore point that has the data of a release, if the history shows one.
+pub(crate) async fn find_point_time(client: &Client, stack: &str, number: u64) -> Option<u64> {
+    let request = GetRequest { names: vec![stack.to_owned()], all: true, ..list_request(Kind::Stack) };
+    let releases = client.list::<Stack>(&request).await.ok()?.pop()?.releases;
+    let release = releases.iter().find(|release| release.number == number)?;
+    (release.restorable_at != 0).then_some(release.restorable_at)
+}
+
 /// Returns the releases of a stack, which has at least one.
 async fn require_releases(client: &Client, stack: &str, disclosure: Disclosure) -> Result<Vec<Release>> {
     let request = GetRequest {

@@ -7,10 +7,11 @@
 use crate::{
     cli::Cp,
     client::{Client, into_volumes, list_request},
+    commands::stacks::releases::find_point_time,
     failure::{Failure, Result},
     interact::{Session, open_session, read_stdin},
     names,
-    output::advise_wharf,
+    output::{advise_wharf, time::format_timestamp},
 };
 use std::{
     ffi::{OsStr, OsString},
@@ -135,6 +136,13 @@ async fn is_volume(client: &Client, name: &str) -> bool {
     client.get(&request).await.is_ok_and(|found| !into_volumes(found).is_empty())
 }
 
+/// Returns when the point with a volume's data of the release `number` was taken.
+async fn find_time_of_data(client: &Client, name: &str, number: u64) -> Option<u64> {
+    let request = GetRequest { names: vec![name.to_owned()], ..list_request(Kind::Volume) };
+    let volume = into_volumes(client.get(&request).await.ok()?).into_iter().next()?;
+    find_point_time(client, &volume.stack, number).await
+}
+
 /// Opens a session that sends the files at a path in a task. Also returns whether the path is a directory.
 async fn open_copy_out(client: &Client, args: &Cp, task: &str, path: &[u8]) -> Result<(Session, bool)> {
     let request = CopyOut { path: path.to_vec().into(), follow: args.follow_link, ..CopyOut::default() };
@@ -145,6 +153,11 @@ async fn open_copy_out(client: &Client, args: &Cp, task: &str, path: &[u8]) -> R
         }
     };
     let mut session = open_copy(client, task, direction).await?;
+    if let Some(number) = args.point
+        && let Some(taken) = Box::pin(find_time_of_data(client, task, number)).await
+    {
+        eprintln!("The restore point of release {number} has the data of {}.", format_timestamp(taken));
+    }
     loop {
         match session.next_frame().await? {
             Some(Frame::Found(found)) => return Ok((session, found.folder)),

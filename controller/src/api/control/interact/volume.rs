@@ -15,6 +15,7 @@ use wharf_cluster::{
     backup::{VolumePoint, check_path_permit, list_nodes_with_restic, list_volume_points},
     ids::NodeId,
     model::{NodeState, StandbyPhase, Volume},
+    releases::points::find_point_with_data,
     state::State,
     trust::choose_trusted_nodes,
 };
@@ -89,13 +90,23 @@ pub(super) fn find_target(
     Ok(InteractionTarget { task: None, node: found.node, node_name: found.node_name })
 }
 
-/// Returns the part of a volume in the point of a release. The releases of its own stack come first.
+/// Returns the part of a volume in the point with the data of a release. Those of its own stack come first.
 fn find_point<'a>(state: &'a State, volume: &Volume, release: &str) -> Result<VolumePoint<'a>, Status> {
     let mut points = list_volume_points(state, &volume.name);
     points.retain(|found| found.point.is_kept());
     points.sort_by_key(|found| volume.stack.as_deref() != Some(found.stack));
-    points.iter().find(|found| release.parse() == Ok(found.release)).copied().ok_or_else(|| {
-        let numbers = Vec::from_iter(points.iter().map(|found| found.release.to_string()));
+    let mut numbered = Vec::new();
+    for found in points {
+        let Some(stack) = state.stack(found.stack) else { continue };
+        let numbers = stack.releases.iter().rev().map(|own| own.number);
+        let has_data = |number: &u64| {
+            find_point_with_data(stack, *number).is_some_and(|point| point.name == found.point.name)
+        };
+        numbered.extend(numbers.filter(has_data).map(|number| (number, found)));
+    }
+    let wanted = release.parse::<u64>().ok();
+    numbered.iter().find(|(number, _)| wanted == Some(*number)).map(|(_, found)| *found).ok_or_else(|| {
+        let numbers = Vec::from_iter(numbered.iter().map(|(number, _)| number.to_string()));
         let others = if numbers.is_empty() { "none".to_owned() } else { numbers.join(", ") };
         Status::not_found(format!(
             "release {release} has no restore point of volume {}; the releases with one: {others}",

@@ -271,6 +271,12 @@ pub fn find_restorable_time(state: &State, stack: &Stack, to: u64) -> Option<Tim
     if point.data.iter().all(|entry| state.is_in_place(entry)) { point.taken } else { None }
 }
 
+/// Returns the point that has the data of the release `number`, as a return to that release uses it.
+#[must_use]
+pub fn find_point_with_data(stack: &Stack, number: u64) -> Option<&RestorePoint> {
+    choose_point(stack, Some(number)).ok().map(|(_, point)| point)
+}
+
 fn lack_point(name: &str) -> Rejection {
     Rejection::Precondition(format!(
         "stack {name} has no restore point for that release; to list its releases: wharf rollout history {name}"
