@@ -23,7 +23,6 @@ mod uses;
 mod writers;
 
 pub use elsewhere::add_node_effects;
-pub use uses::find_program;
 
 use crate::{
     command::{Command, Envelope},

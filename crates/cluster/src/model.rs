@@ -132,7 +132,7 @@ pub use file::{Blob, FileKind, FileSpec, FileUse, FileVersion, StoredFile};
 pub use hooks::{Hook, Hooks, refers_to_image};
 pub use image_updates::{
     ExcludedImage, Exclusion, ImageCandidate, ImageCheckResult, ImageFindings, ImageHistory, ImageLabels,
-    ImageParts, ImagePolicy, ImageSetback, InstalledImage,
+    ImageParts, ImagePolicy, ImageSetback, InstalledImage, find_program,
 };
 pub(crate) use image_updates::{has_same_digest, strip_digest};
 pub(crate) use image_volume::parse_slot_volume_path;

@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::features::projects::{LastApply, Origin};
 use wharf_cluster::{
-    data_effects::{DataEffect, EffectKind, find_program},
+    data_effects::{DataEffect, EffectKind},
     expand::{has_placeholder, may_expand_to},
+    model::find_program,
     model::{ContainerSpec, FileKind, ServiceName, ServiceSpec, StackSpec},
     state::State,
 };

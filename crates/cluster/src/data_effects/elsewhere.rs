@@ -2,8 +2,9 @@
 
 use super::{
     DataEffect, EffectKind,
-    uses::{Comparison, find_program, normalize_path},
+    uses::{Comparison, normalize_path},
 };
+use crate::model::find_program;
 use crate::{
     ids::NodeId,
     model::{DataId, DataWriter, ServiceName, Slot, StackSpec, Volume},

@@ -1,8 +1,9 @@
 //! Finds the service that takes the place of one that is gone, so that a rename is checked like any other
 //! change of that service. The old name may go with the same change, with a `down`, or with an earlier apply.
 
-use super::uses::{Comparison, Use, find_program, list_services};
+use super::uses::{Comparison, Use, list_services};
 use crate::model::ServiceName;
+use crate::model::find_program;
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},

@@ -251,15 +251,6 @@ pub(super) fn count_most_tasks(service: &Service) -> Option<u32> {
     Some(service.spec.active_scale().map_or(replicas, |policy| policy.max))
 }
 
-/// Returns the last name of an image's repository: `postgres` for `docker.io/library/postgres:17`. Another
-/// registry or owner is usually a mirror of the same program.
-#[must_use]
-pub fn find_program(image: &str) -> &str {
-    let name = image.split_once('@').map_or(image, |(name, _)| name);
-    let name = name.rsplit_once('/').map_or(name, |(_, name)| name);
-    name.split_once(':').map_or(name, |(name, _)| name)
-}
-
 pub(super) fn normalize_path(path: &str) -> Arc<str> {
     let parts = Vec::from_iter(path.split('/').filter(|part| !matches!(*part, "" | ".")));
     format!("/{}", parts.join("/")).into()

@@ -2,8 +2,9 @@
 
 use super::{
     DataEffect, EffectKind,
-    uses::{Comparison, Use, count_most_tasks, find_program},
+    uses::{Comparison, Use, count_most_tasks},
 };
+use crate::model::find_program;
 use crate::{
     directories::list_outer_paths,
     model::{DataId, DataRecord, DataWriter, ServiceName, Slot},

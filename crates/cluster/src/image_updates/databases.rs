@@ -1,7 +1,10 @@
 //! Recognizes a new major version of a well-known database. Such a version refuses the earlier data, or
 //! converts it for good.
 
-use crate::{data_effects::find_program, model::ImageParts, versions::Version};
+use crate::{
+    model::{ImageParts, find_program},
+    versions::Version,
+};
 
 /// Way in which a database numbers its major versions.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -1,6 +1,6 @@
 //! Finds the version that an image names for itself. It tells apart the images of a tag such as `17`.
 
-use crate::data_effects::find_program;
+use crate::model::find_program;
 use std::collections::BTreeMap;
 
 const VERSION_LABEL: &str = "org.opencontainers.image.version";

@@ -237,3 +237,12 @@ pub(crate) fn has_same_digest(first: &str, second: &str) -> bool {
     let digest = ImageParts::split(first).digest;
     digest.is_some() && digest == ImageParts::split(second).digest
 }
+
+/// Returns the last name of an image's repository: `postgres` for `docker.io/library/postgres:17`. Another
+/// registry or owner is usually a mirror of the same program.
+#[must_use]
+pub fn find_program(image: &str) -> &str {
+    let name = image.split_once('@').map_or(image, |(name, _)| name);
+    let name = name.rsplit_once('/').map_or(name, |(_, name)| name);
+    name.split_once(':').map_or(name, |(name, _)| name)
+}

@@ -6,8 +6,7 @@ use super::{
     planning::{asks_for_point, needs_point},
 };
 use crate::{
-    data_effects::find_program,
-    model::{DataId, Service, ServiceName, ServiceSpec, Stack},
+    model::{DataId, Service, ServiceName, ServiceSpec, Stack, find_program},
     state::State,
 };
 use std::collections::{BTreeMap, BTreeSet};

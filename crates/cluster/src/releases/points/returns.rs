@@ -226,7 +226,7 @@ pub fn plan_return(state: &State, name: &str, to: Option<u64>) -> Result<ReturnP
     Ok(ReturnPlan { rollback, to, taken, data, gaps: point.gaps.clone(), changed_secrets })
 }
 
-/// Checks that a user who has named no release can mean the point of `source`, which leads to the release `to`.
+/// Checks that a user who has named no release can mean the point of `source`, which leads to `to`.
 fn check_default(state: &State, stack: &Stack, source: &Release, to: u64) -> Result<(), Rejection> {
     let name = &stack.name;
     let later = || stack.releases.iter().filter(|later| later.number > source.number);
