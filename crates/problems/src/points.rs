@@ -14,7 +14,8 @@ use wharf_proto::{
 
 use crate::{
     Kind, Severity, TypedProblem,
-    problem::{advise, create_problem, offer},
+    problem::{advise, create_problem, offer, offer_log},
+    services::SETTLING_TIME,
     updates::append_sentence,
 };
 
@@ -22,6 +23,30 @@ use crate::{
 #[must_use]
 pub fn is_excused_by_point(problem: &Problem, state: &State, service: &Service) -> bool {
     problem.kind() == Some(Kind::ServiceWaiting) && state.awaits_point(service)
+}
+
+/// Finds a new task without a health check that runs, but keeps the clients waiting because it does not
+/// listen.
+#[must_use]
+pub fn find_long_migration(state: &State, service: &Service, now: Timestamp) -> Option<Problem> {
+    if !state.awaits_admission(service) {
+        return None;
+    }
+    let task = state.tasks_of(service.id).find(|task| {
+        task.is_wanted()
+            && task.status.hindrances.is_not_listening
+            && task.status.since.plus(SETTLING_TIME) < now
+    })?;
+    let name = service.name.to_string();
+    let title = format!("{name} needs over a minute to start");
+    let reason = format!(
+        "{} runs, but does not listen yet, so its clients are still held back",
+        state.task_name(task)
+    );
+    let remedies = vec![offer_log(&task.id.to_string())];
+    let problem = create_problem(Kind::SlowStart, &name, Severity::Warning, title, &reason, remedies);
+    let stack = service.name.stack.to_string();
+    Some(Problem { stack, service: name, since: task.status.since.0, ..problem })
 }
 
 /// Adds to the problem of a service what the restore point of its last update means for it.
@@ -36,7 +61,9 @@ pub fn explain_point(problem: &mut Problem, state: &State, service: &Service) {
     if let Some(found) = find_return_offer(state, stack)
         && stack.release(found.release).and_then(|release| release.point.as_deref()).is_some_and(is_member)
     {
-        add_offer(problem, state, stack, &found);
+        let runs_earlier_version =
+            problem.kind() == Some(Kind::UpdateRolledBack) && !stack.is_left_with_failure(name);
+        add_offer(problem, state, stack, &found, runs_earlier_version);
         return;
     }
     if !is_about_update {
@@ -67,8 +94,13 @@ pub fn explain_point(problem: &mut Problem, state: &State, service: &Service) {
     }
 }
 
-fn add_offer(problem: &mut Problem, state: &State, stack: &Stack, found: &ReturnOffer) {
-    let runs_earlier_version = problem.kind() == Some(Kind::UpdateRolledBack);
+fn add_offer(
+    problem: &mut Problem,
+    state: &State,
+    stack: &Stack,
+    found: &ReturnOffer,
+    runs_earlier_version: bool,
+) {
     let purpose = if runs_earlier_version {
         "If the previous version cannot use the data, return"
     } else {

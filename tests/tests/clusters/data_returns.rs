@@ -59,12 +59,12 @@ fn with_full_disk(wiki: &Wiki, act: impl FnOnce()) {
 /// second attempt fails on the data that the first has left, and must not become the way back.
 fn check_rewritten_file(wiki: &Wiki) {
     let output = wiki.run_failing(&wiki.format_apply(2));
-    expect_parts(&output, &["the cluster has no repository", "have changed since (film)"]);
+    expect_parts(&output, &["the cluster has no repository", r#"have changed since ("film")"#]);
     assert_eq!(wiki.take_starts(), ["2 on 111"]);
     wiki.run_failing(&wiki.format_apply(4));
     expect_parts(
         &wiki.run_failing(RETURN),
-        &["have changed since (film)", "put their earlier versions back"],
+        &[r#"have changed since ("film")"#, "put their earlier versions back"],
     );
 
     let film = wiki.cluster.path("a1/volumes/wiki_uploads/_data/film");

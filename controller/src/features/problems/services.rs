@@ -29,6 +29,8 @@ const MAX_SLOTS: usize = 50;
 const IMAGE_INTERVAL: Duration = Duration::from_secs(5 * 60);
 /// Time between two examinations of a problem that names the age of a backup.
 pub(super) const AGE_INTERVAL: Duration = Duration::from_secs(60);
+/// Time between two examinations of a service whose clients wait for its new version.
+const ADMISSION_INTERVAL: Duration = Duration::from_secs(15);
 /// Signal of `wharf kill`.
 const SIGKILL: u8 = 9;
 /// Kinds of problems that an unavailable node can cause. A program that keeps failing would fail on any node.
@@ -85,8 +87,9 @@ pub(super) fn examine_service(
     slots.truncate(MAX_SLOTS);
     let tasks: Vec<_> = slots.iter().flatten().map(|task| convert_task(state, task)).collect();
     let view = convert_service(state, service);
-    let mut problem =
-        find_service_problem(&view, &tasks, now).or_else(|| find_ended_server(&view, &tasks, has_route));
+    let mut problem = find_service_problem(&view, &tasks, now)
+        .or_else(|| find_ended_server(&view, &tasks, has_route))
+        .or_else(|| wharf_problems::find_long_migration(state, service, now));
     // Name an unavailable node as the cause, if it can cause this kind of problem or a task was lost with its
     // node.
     let nodes = slots.iter().flat_map(|tasks| list_nodes_of_slot(state, tasks));
@@ -135,6 +138,7 @@ pub(super) fn examine_service(
     let deadlines = [
         mentions_backup_age.then(|| now.plus(AGE_INTERVAL)),
         find_next_deadline(&view, &tasks, now),
+        state.awaits_admission(service).then(|| now.plus(ADMISSION_INTERVAL)),
         image_update.is_some().then(|| now.plus(IMAGE_INTERVAL)),
     ];
     let of_image = image_update.and_then(|image_update| find_image_problem(service, &image_update, now));

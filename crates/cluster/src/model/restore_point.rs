@@ -11,7 +11,9 @@
 //! During a *quiet* point, no client can have a write confirmed until the point is open. A *return* gives the
 //! stack the data of an earlier point. Its own point has the data that it sets aside.
 
-use super::{DataId, Release, ServiceName, Stack, StackSpec, is_default};
+use super::{
+    DataId, Progress, Release, ReleaseOrigin, ReleaseOutcome, ServiceName, Stack, StackSpec, is_default,
+};
 use crate::ids::{NodeId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::{
@@ -286,6 +288,32 @@ impl Stack {
     /// Returns the points of all releases, newest first.
     pub fn list_points(&self) -> impl Iterator<Item = (&Release, &RestorePoint)> {
         self.releases.iter().rev().filter_map(|release| Some((&**release, release.point.as_deref()?)))
+    }
+
+    /// Returns whether a service has the version of a failed update again, because its data could not return.
+    /// That update then counts as rolled back, although the data is as it has left it.
+    #[must_use]
+    pub fn is_left_with_failure(&self, service: &str) -> bool {
+        let is_void = |release: &Release| {
+            release.point.as_deref().is_some_and(|point| {
+                !point.failure.is_empty() || (point.taken.is_none() && point.step != PointStep::Skipped)
+            })
+        };
+        let says_nothing = |release: &Release| {
+            let undoes_void = |number: &u64| self.release(*number).is_some_and(is_void);
+            is_void(release)
+                || (release.origin == ReleaseOrigin::Rollback && release.undoes.iter().all(undoes_void))
+                || (release.origin == ReleaseOrigin::Restart && release.outcome != ReleaseOutcome::Good)
+        };
+        let mut changes = self.list_changes(service);
+        let last = changes.find(|(release, change)| change.replaces_tasks && !says_nothing(release));
+        last.is_some_and(|(update, _)| {
+            update.outcome != ReleaseOutcome::Good
+                && update.services.values().any(|change| change.progress == Progress::Failed)
+                && self.list_points().any(|(later, point)| {
+                    later.number > update.number && point.restores.is_some() && !point.failure.is_empty()
+                })
+        })
     }
 }
 

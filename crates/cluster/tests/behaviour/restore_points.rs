@@ -228,6 +228,26 @@ fn the_point_before_two_failed_attempts_outlasts_an_update_that_starts() {
 }
 
 #[test]
+fn the_last_good_point_outlasts_a_failed_return_and_another_attempt() {
+    let mut world = start_wiki(1);
+    world.request(to_command(create_wiki("failing:2"))).unwrap();
+    run_to(&mut world, PointStep::Replacing);
+    let news = PointNews::Failed { reason: "the disk is full".to_owned() };
+    world.propose(report("shop", &get_point(&world), news)).unwrap();
+    world.run_for(MINUTE);
+    assert!(get_stack(&world).is_left_with_failure("app"));
+    // A full disk must not take it.
+    assert!(get_stack(&world).list_points().any(|(release, point)| release.number == 2 && !point.is_settled));
+    apply(&mut world, create_wiki("failing:3"));
+    let plan = plan_return(&world.state, "shop", None).unwrap();
+    assert_eq!((plan.to, plan.rollback.restores), (1, Some(2)));
+    world.request(Command::RollBack { rollback: Box::new(plan.rollback) }).unwrap();
+    world.run_for(MINUTE);
+    assert_eq!(world.running_images("shop/app"), ["wiki:1"]);
+    assert!(!get_stack(&world).is_left_with_failure("app"));
+}
+
+#[test]
 fn after_a_failed_point_only_a_chosen_release_takes_the_good_update_back() {
     let mut world = start_wiki(1);
     apply(&mut world, create_wiki("wiki:2"));

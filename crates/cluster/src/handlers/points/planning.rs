@@ -208,14 +208,15 @@ impl<'a> Plan<'a> {
     /// Returns whether an earlier release has given a service an image that is not known to work.
     fn has_unproven_image(self, name: &str) -> bool {
         let Some(stack) = self.before.stack(&self.stack.name) else { return false };
-        stack.list_watched_changes(name).any(|(release, change)| {
-            let has_point =
-                release.point.as_ref().is_some_and(|point| point.is_kept() && point.restores.is_none());
-            release.number < self.find_first()
-                && change.replaces_tasks
-                && (has_point || change.progress == Progress::Failed)
-                && !release.origin.is_return()
-        })
+        stack.is_left_with_failure(name)
+            || stack.list_watched_changes(name).any(|(release, change)| {
+                let has_point =
+                    release.point.as_ref().is_some_and(|point| point.is_kept() && point.restores.is_none());
+                release.number < self.find_first()
+                    && change.replaces_tasks
+                    && (has_point || change.progress == Progress::Failed)
+                    && !release.origin.is_return()
+            })
     }
 
     fn find_obstacle(

@@ -69,7 +69,9 @@ fn list_expiries(stack: &Stack) -> Vec<(&RestorePoint, Timestamp)> {
         matches!(Group::of(release, point), Group::FailedUpdate | Group::FailedRetry)
     });
     let last_good = failed.last().map(|(release, _)| release.number);
-    let is_unresolved = kept.first().is_some_and(|(release, _)| release.is_watched());
+    let is_unresolved = kept.first().is_some_and(|(release, point)| {
+        release.is_watched() || point.services.keys().any(|name| stack.is_left_with_failure(name))
+    });
     let running = stack.find_last_point().filter(|(_, point)| point.is_in_progress());
     let in_use = running.and_then(|(_, point)| point.restores.as_ref()).map(|restored| restored.release);
     let mut counts: BTreeMap<Group, usize> = BTreeMap::new();

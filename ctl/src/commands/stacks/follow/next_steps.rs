@@ -74,13 +74,13 @@ pub fn describe_next_steps(
     if let Some(((release, returned), (stack, _))) =
         offer.zip(failed.first().and_then(|name| name.split_once('/')))
     {
-        lines.extend(describe_return(stack, release, returned));
+        lines.extend(describe_return(stack, release, returned, releases));
     }
     lines.iter().map(|line| format!("\n  {line}")).collect()
 }
 
 /// Returns the lines that lead back to the restore point of a release that has failed.
-fn describe_return(stack: &str, release: &Release, offer: &DataReturn) -> Vec<String> {
+fn describe_return(stack: &str, release: &Release, offer: &DataReturn, releases: &[Release]) -> Vec<String> {
     let mut lines = Vec::new();
     if !offer.obstacle.is_empty() {
         lines.push(format!(
@@ -90,7 +90,13 @@ fn describe_return(stack: &str, release: &Release, offer: &DataReturn) -> Vec<St
     }
     let command = advise_wharf(["rollout", "undo", stack, "--with-data"]);
     let age = format_age(offer.taken);
-    let purpose = if release.undone_by == 0 {
+    // After a return that has failed, the previous version does not run.
+    let has_failed_return = releases.iter().any(|later| {
+        later.number > release.number
+            && later.data_return.is_some()
+            && later.point.as_ref().is_some_and(|point| point.has_failed)
+    });
+    let purpose = if release.undone_by == 0 || has_failed_return {
         "to return to the previous version with its data"
     } else {
         "if the previous version cannot use the data, return to the restore point"
