@@ -242,8 +242,9 @@ pub enum Event {
     VolumeCopiesReported { name: Arc<str>, node: NodeId, copies: Vec<crate::model::VolumeCopy> },
     /// A volume of a CSI driver has got its first task, or its record has changed.
     CsiVolumeChanged { name: Arc<str>, csi: Arc<CsiVolume> },
-    /// A backup of a volume was made, or has failed.
-    BackupRecorded { name: Arc<str>, due: Option<Timestamp>, result: BackupResult },
+    /// A backup of a volume was made, or has failed. `is_for_admin` is true if the volume has default backups
+    /// because an admin's service writes it.
+    BackupRecorded { name: Arc<str>, due: Option<Timestamp>, result: BackupResult, is_for_admin: bool },
     /// Work with a volume that outlives a leader has begun or ended.
     UnfinishedWorkChanged { name: Arc<str>, work: Option<Arc<crate::model::UnfinishedWork>> },
     /// A repository has got a backup of a volume.

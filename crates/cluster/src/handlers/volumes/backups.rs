@@ -25,12 +25,13 @@ pub(crate) fn record<'a>(
 ) -> Handler<'a> {
     let level = if repository.is_empty() { Level::FIFTH } else { Level::SIXTH };
     Rules::for_controllers(result.find_level(level)).with_effects(move |state| {
-        let name = find_volume(state, name)?.name.clone();
+        let volume = find_volume(state, name)?;
+        let (name, is_for_admin) = (volume.name.clone(), crate::backup::is_saved_for_admin(state, volume));
         let mut events = Vec::new();
         if !repository.is_empty() {
             events.push(Event::RepositoryUsed { name: name.clone(), location: repository.to_owned() });
         }
-        events.push(Event::BackupRecorded { name, due, result: result.clone() });
+        events.push(Event::BackupRecorded { name, due, result: result.clone(), is_for_admin });
         Ok(events)
     })
 }

@@ -139,11 +139,9 @@ impl Domain for Volumes {
             Event::CsiVolumeChanged { name, csi } => {
                 change(&mut state.volumes, name, |volume| volume.csi = Some(csi.clone()));
             }
-            Event::BackupRecorded { name, due, result } => {
-                let is_for_admin =
-                    state.volume(name).is_some_and(|volume| crate::backup::is_saved_for_admin(state, volume));
+            Event::BackupRecorded { name, due, result, is_for_admin } => {
                 change(&mut state.volumes, name, |volume| {
-                    volume.backups.is_chosen_by_admin |= is_for_admin;
+                    volume.backups.is_chosen_by_admin |= *is_for_admin;
                     volume.backups.record(*due, result.clone());
                     // The schedule runs, so its next end is news again.
                     if due.is_some() {

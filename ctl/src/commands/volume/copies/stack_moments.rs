@@ -12,7 +12,7 @@ use crate::{
 use wharf_proto::v1::{NoArguments, SavedCopy, Volume, VolumeJobRequest, volume_job_request::What};
 use wharf_units::CommandLine;
 
-/// Fails if the restore of `names` would leave out volumes of their stack that have backups, the `saved` ones.
+/// Fails if restoring `names` would leave out volumes of their stack that have backups, the `saved` ones.
 pub(super) fn check_whole(names: &[String], saved: &[String], wanted: &str) -> Result<()> {
     if saved.is_empty() {
         return Ok(());
