@@ -72,6 +72,8 @@ fn check_rewritten_file(wiki: &Wiki) {
     wiki.cluster.run_line(RETURN);
     // The failed versions go on crashing until the return stops them.
     wiki.ledger.lock().starts.retain(|start| !["4 on 22-", "4 on 21-", "2 on 21-"].contains(&start.as_str()));
+    // The worker has written to the half-migrated data meanwhile, and the user has set that aside.
+    wiki.ledger.lock().rows.remove(&2);
     wiki.expect_return(1);
 }
 
