@@ -122,7 +122,7 @@ fn a_standby_takes_over_with_the_returned_data() {
     let copied = wiki.ledger.lock().confirmed.clone();
     wait_for_copies(&wiki);
     wiki.cluster.cut_power(0);
-    wiki.cluster.run_line("node down a1 --yes");
+    wiki.cluster.wait_for_output("node down a1 --yes", &[]);
     wiki.cluster.wait_for_failover("a1", "wiki/app", 1);
     {
         // A failover may lose the last rows.
@@ -132,6 +132,9 @@ fn a_standby_takes_over_with_the_returned_data() {
     }
     wiki.expect_return(1);
     wiki.cluster.expect_refusal(RETURN, "has stayed on node a1");
+
+    // The tasks that were replaced on a1 prevent a return, until a person says that they do not run.
+    wiki.cluster.run_line("node down a1 --yes");
     wiki.fail_update();
 }
 

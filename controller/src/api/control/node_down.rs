@@ -52,7 +52,8 @@ pub(super) async fn declare_down(
 
 /// Marks as `orphaned` (ended with an unknown result) the tasks of these nodes that write to a network file
 /// system. Otherwise their successors would wait for them, because such a task may still be running on a node
-/// that is only unreachable.
+/// that is only unreachable. For the same reason, a replaced task would prevent the return of its stack's
+/// data.
 async fn orphan_writers(core: &Core, lost_nodes: &[NodeId]) -> Result<(), Status> {
     let state = core.published.state();
     // The load of a node contains its tasks that have not ended.
@@ -60,8 +61,15 @@ async fn orphan_writers(core: &Core, lost_nodes: &[NodeId]) -> Result<(), Status
     // A standalone container has no successor.
     let is_standalone =
         |task: &Task| state.service(task.service).is_some_and(|service| service.is_standalone());
+    let prevents_return = |task: &Task| {
+        let stack = state.service(task.service).and_then(|service| state.stack(&service.name.stack));
+        (task.lost || !task.is_wanted())
+            && stack.is_some_and(|stack| stack.list_points().any(|(_, point)| point.is_kept()))
+    };
     let must_orphan = |id: &TaskId| {
-        state.task(*id).is_some_and(|task| state.writes_shared_data(task) && !is_standalone(task))
+        state.task(*id).is_some_and(|task| {
+            (state.writes_shared_data(task) || prevents_return(task)) && !is_standalone(task)
+        })
     };
     let tasks: Vec<TaskId> = tasks.filter(must_orphan).collect();
     if !tasks.is_empty() {
