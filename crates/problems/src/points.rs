@@ -4,7 +4,7 @@
 use wharf_cluster::{
     ids::Timestamp,
     model::{PointStep, Release, ReleaseOrigin, RestorePoint, Service, Stack},
-    releases::points::{ReturnOffer, find_return_offer, plan_return},
+    releases::points::{ReturnOffer, explain_wait, find_restorable_time, find_return_offer, plan_return},
     state::State,
 };
 use wharf_proto::{
@@ -164,10 +164,52 @@ fn offer_without_point(state: &State, stack: &Stack, failed: &Release, service: 
     }
 }
 
+/// Finds a return that waits for a node, or that has failed.
+#[must_use]
+pub fn find_return_problem(state: &State, stack: &Stack) -> Option<Problem> {
+    find_waiting_return(state, stack)
+        .or_else(|| find_stranded_return(state, stack))
+        .or_else(|| find_failed_return(state, stack))
+}
+
+fn find_waiting_return(state: &State, stack: &Stack) -> Option<Problem> {
+    let reason = explain_wait(state, stack)?;
+    let (_, point) = stack.find_last_point()?;
+    let name = stack.name.as_str();
+    let title = format!("{name} is stopped until its data can return");
+    let text = "Bring the node back. The return then ends by itself. To see the nodes:";
+    let remedies = vec![advise(text, &["get", "nodes"])];
+    let problem = create_problem(Kind::UpdateStopped, name, Severity::Critical, title, &reason, remedies);
+    Some(Problem { stack: stack.name.clone(), since: point.since.0, ..problem })
+}
+
+/// Finds a stack that has the version of a failed update again. Its tasks may look healthy.
+fn find_failed_return(state: &State, stack: &Stack) -> Option<Problem> {
+    if stack.find_last_point().is_some_and(|(_, point)| point.is_in_progress()) {
+        return None;
+    }
+    let name = stack.name.as_str();
+    let (_, point) =
+        stack.list_points().find(|(_, point)| point.is_automatic() && !point.failure.is_empty())?;
+    let source = stack.release(point.restores.as_ref()?.release)?.point.as_deref()?;
+    state.services_of(name).find(|service| stack.is_left_with_failure(&service.name.service))?;
+    let remedy = offer_return("Correct the cause, and return", state, name).unwrap_or_else(|| {
+        if find_restorable_time(state, stack, stack.find_point_number(source)).is_some() {
+            advise("Correct the cause, and run:", &["rollout", "undo", name, "--with-data"])
+        } else {
+            let text = "The restore point is gone. Restore a backup, and choose its release from:";
+            advise(text, &["rollout", "history", name])
+        }
+    });
+    let title = format!("{name} still has the version and the data of a failed update");
+    let problem =
+        create_problem(Kind::UpdateStopped, name, Severity::Critical, title, &point.failure, vec![remedy]);
+    Some(Problem { stack: stack.name.clone(), since: point.since.0, ..problem })
+}
+
 /// Finds a return that could be neither finished nor undone. It has stopped the services, so that none of
 /// them reports it.
-#[must_use]
-pub fn find_stranded_return(state: &State, stack: &Stack) -> Option<Problem> {
+fn find_stranded_return(state: &State, stack: &Stack) -> Option<Problem> {
     let (_, point) = stack.find_last_point()?;
     if point.step != PointStep::Open || point.failure.is_empty() {
         return None;

@@ -146,18 +146,29 @@ fn labels_count_after_an_admin_has_chosen_them(cluster: &Cluster) {
 }
 
 #[test]
-fn a_failed_update_of_a_database_names_its_backup_before_the_earlier_image() {
+fn a_failed_update_of_a_database_names_its_point_or_its_backup_before_the_earlier_image() {
     let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
-    for content in ["one", "bad"] {
+    for content in ["one", "bad", "badder"] {
         import_busybox(&cluster, content);
     }
     for name in ["web:stable", "db:1.0-ls9", "old:1"] {
         publish(&cluster, "one", name);
     }
     fs::create_dir(cluster.path("backups")).expect("a directory can be created");
-    cluster.apply(&create_stack(&cluster));
+    let stack =
+        create_stack(&cluster).replace("/version && exit", "/version && { rm /data/rows; true; } && exit");
+    cluster.apply(&stack);
     cluster.run_line("exec shop/db touch /data/rows");
     publish(&cluster, "bad", "db:1.1-ls10");
+    let undo = "rollout undo shop --with-data";
+    wait_until("the point is named", 120, || cluster.read_status("shop"), |status| status.contains(undo));
+    cluster.run_line(&format!("{undo} --yes"));
+    assert_eq!(read_content(&cluster, "shop/db"), "one");
+    cluster.run_line("exec shop/db test -e /data/rows");
+
+    // Without a point, only the backup leads back.
+    cluster.apply(&stack.replace("  db:\n", "  db:\n    x-wharf-restore-point: false\n"));
+    publish(&cluster, "badder", "db:1.2-ls11");
     let restore = "volume restore shop_data --backup latest";
     let has_restore = |status: &String| status.contains(restore);
     let status = wait_until("the backup is named", 120, || cluster.read_status("shop"), has_restore);

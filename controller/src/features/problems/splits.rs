@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::{directories::list_volume_homes, examiner::Examination};
 use wharf_cluster::{ids::Timestamp, model::Service, state::State};
 use wharf_problems::{
-    describe_split_network, describe_split_ports, find_removed_service, find_stranded_return,
+    describe_split_network, describe_split_ports, find_removed_service, find_return_problem,
 };
 
 /// Time between two examinations of such a problem. It is polled, because it also ends when a service loses
@@ -29,7 +29,10 @@ pub(super) fn examine_stack(state: &State, stack: &str, now: Timestamp) -> Exami
         problems.push(describe_split_ports(&split, &state.node_name(split.node), &volumes));
     }
     problems.extend(state.stack(stack).and_then(|found| find_removed_service(found, now)));
-    problems.extend(state.stack(stack).and_then(|found| find_stranded_return(state, found)));
-    let deadline = (!problems.is_empty()).then(|| now.plus(INTERVAL));
+    problems.extend(state.stack(stack).and_then(|found| find_return_problem(state, found)));
+    // No event of the stack tells that a return has lost a node.
+    let last = state.stack(stack).and_then(|found| found.find_last_point());
+    let is_returning = last.is_some_and(|(_, point)| point.is_automatic() && point.is_in_progress());
+    let deadline = (is_returning || !problems.is_empty()).then(|| now.plus(INTERVAL));
     Examination { problems, deadline, tasks: state.services_of(stack).count() }
 }

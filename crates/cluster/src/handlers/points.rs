@@ -18,7 +18,10 @@ use crate::{
     command::{Command, Rollback},
     event::Event,
     level::Level,
-    model::{DesiredState, PointStep, RestorePoint, ReturnObstacle, ServiceName, Stack},
+    model::{
+        DesiredState, PointStep, ReleaseOrigin, ReleaseOutcome, RestorePoint, ReturnObstacle, ServiceName,
+        Stack,
+    },
     state::{Rejection, State},
 };
 use std::sync::Arc;
@@ -130,9 +133,36 @@ fn derive_release(
             Some(source) => plan.plan_return(source),
             None => plan.plan_update(is_declined),
         };
-        added.extend(point.map(|point| create_event(stack, release.number, point)));
+        let failed_return = inherited.filter(|earlier| {
+            earlier.is_automatic() && !earlier.failure.is_empty() && release.origin == ReleaseOrigin::Rollback
+        });
+        match (point, failed_return) {
+            (Some(point), _) => added.push(create_event(stack, release.number, point)),
+            (None, Some(failed)) => added.extend(inherit_failure(state, stack, release.number, failed)),
+            (None, None) => {}
+        }
     }
     added
+}
+
+/// Fails the release that takes a failed automatic return back, because it has the version that has failed.
+/// Only a point keeps that outcome whatever the tasks do, so the release gets one without data.
+fn inherit_failure(state: &State, stack: &Stack, number: u64, failed: &RestorePoint) -> [Event; 2] {
+    let point = RestorePoint {
+        name: format!("{}-back", failed.name),
+        first: number,
+        step: PointStep::Cancelled,
+        since: state.now(),
+        failure: failed.failure.clone(),
+        ..RestorePoint::default()
+    };
+    let ended = Event::ReleaseEnded {
+        stack: stack.name.as_str().into(),
+        number,
+        outcome: ReleaseOutcome::Failed,
+        reason: failed.failure.clone(),
+    };
+    [create_event(stack, number, point), ended]
 }
 
 /// Ends the tasks that wait for a point. They may have got their nodes before their dependencies were ready.

@@ -13,7 +13,7 @@ pub use expiry::{Chore, ChoreKind, KEPT_POINTS, POINT_LIFETIME, find_next_expiry
 pub use returns::{
     ReturnOffer, ReturnPlan, find_point_with_data, find_restorable_time, find_return_offer, plan_return,
 };
-pub use work::{Work, find_work};
+pub use work::{Work, explain_wait, find_work};
 
 use crate::{
     backup::find_backup_policy,

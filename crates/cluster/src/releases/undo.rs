@@ -58,7 +58,8 @@ pub fn plan_acceptance(state: &State, name: &ServiceName) -> Option<Rollback> {
     if service.is_paused() || !service.rollout.as_ref().is_some_and(Rollout::is_automatic_rollback) {
         return None;
     }
-    let rollback = plan_no_change(state, state.stack(&name.stack)?)?;
+    let stack = state.stack(&name.stack).filter(|stack| !stack.is_left_with_failure(&name.service))?;
+    let rollback = plan_no_change(state, stack)?;
     Some(Rollback { named: Some(name.service.to_string()), ..rollback })
 }
 
@@ -70,7 +71,8 @@ pub fn plan_stack_acceptance(state: &State, name: &str, to: Option<u64>) -> Opti
     let last = stack.releases.iter().rfind(|last| last.origin != ReleaseOrigin::Restart)?;
     let is_rolled_back = last.origin == ReleaseOrigin::Rollback
         && last.outcome != ReleaseOutcome::Failed
-        && find_left_failure(state, stack, last).is_none();
+        && find_left_failure(state, stack, last).is_none()
+        && !last.services.keys().any(|service| stack.is_left_with_failure(service));
     if !is_rolled_back || to.is_some_and(|to| to != last.number) {
         return None;
     }
@@ -84,6 +86,13 @@ fn plan_no_change(state: &State, stack: &Stack) -> Option<Rollback> {
         version: stack.version,
         ..Rollback::default()
     })
+}
+
+fn refuse_after_failed_return(stack: &str) -> Rejection {
+    Rejection::Precondition(format!(
+        "stack {stack}: the last update failed, and its data could not return. The earlier version needs that \
+         data: wharf rollout undo {stack} --with-data"
+    ))
 }
 
 fn find_stack<'a>(state: &'a State, name: &str) -> Result<&'a Stack, Rejection> {
@@ -114,6 +123,9 @@ pub fn plan_stack_undo(state: &State, name: &str, to: Option<u64>) -> Result<(u6
         None => {
             let last = stack.releases.iter().rfind(|last| last.origin != ReleaseOrigin::Restart);
             if let Some(rollback) = last.filter(|last| last.origin == ReleaseOrigin::Rollback) {
+                if rollback.services.keys().any(|service| stack.is_left_with_failure(service)) {
+                    return Err(refuse_after_failed_return(name));
+                }
                 if let Some((service, reason)) = find_left_failure(state, stack, rollback) {
                     return Err(Rejection::Precondition(format!(
                         "stack {name}: the last release was rolled back automatically, but {service} still \
@@ -158,6 +170,10 @@ pub fn plan_service_undo(state: &State, name: &ServiceName, to: Option<u64>) -> 
     let service = state.service_named(name).ok_or_else(|| Rejection::missing("service", name))?;
     crate::handlers::check_not_a_run(service)?;
     let stack = find_stack(state, &name.stack)?;
+    let is_rolled_back = service.rollout.as_ref().is_some_and(Rollout::is_automatic_rollback);
+    if to.is_none() && is_rolled_back && stack.is_left_with_failure(&name.service) {
+        return Err(refuse_after_failed_return(&stack.name));
+    }
     let version = choose_version(service, to)?;
     let short_name = &*name.service;
     let mut releases = list_abandoned(state, stack, short_name);

@@ -17,9 +17,10 @@ use wharf_cluster::{
         StackSpec, Switch,
     },
     releases::points::{
-        ChoreKind, KEPT_POINTS, MAX_HOST_PATH_BYTES, POINT_LIFETIME, find_return_offer, list_chores,
-        plan_return, preview_point, report,
+        ChoreKind, KEPT_POINTS, MAX_HOST_PATH_BYTES, POINT_LIFETIME, explain_wait, find_return_offer,
+        list_chores, plan_return, preview_point, report,
     },
+    releases::{plan_stack_acceptance, plan_stack_undo},
 };
 
 const MINUTE: u64 = 60_000;
@@ -193,6 +194,28 @@ fn a_failure_before_the_admission_returns_with_the_data() {
 }
 
 #[test]
+fn an_automatic_return_waits_for_a_node_that_is_down() {
+    for step in [PointStep::Stopping, PointStep::Taking, PointStep::Replacing] {
+        let mut world = start_wiki(1);
+        world.request(to_command(create_wiki("failing:2"))).unwrap();
+        run_to(&mut world, PointStep::Starting);
+        run_to(&mut world, step);
+        let node = world.node(0);
+        world.lose_node(node);
+        world.run_for(20 * MINUTE);
+        assert!(get_point(&world).is_automatic() && get_point(&world).step == step);
+        assert!(explain_wait(&world.state, get_stack(&world)).unwrap().contains("is down"));
+        world.return_node(node);
+        world.run_for(MINUTE);
+        assert_eq!(
+            list_outcomes(&world),
+            [ReleaseOutcome::Good, ReleaseOutcome::RolledBack, ReleaseOutcome::Good]
+        );
+        assert_eq!(world.running_images("shop/app"), ["wiki:1"]);
+    }
+}
+
+#[test]
 fn after_an_outsider_the_data_returns_only_on_request_and_to_the_last_good_point() {
     let mut world = start_wiki(1);
     world.request(to_command(create_wiki("failing:2"))).unwrap();
@@ -236,6 +259,9 @@ fn the_last_good_point_outlasts_a_failed_return_and_another_attempt() {
     world.propose(report("shop", &get_point(&world), news)).unwrap();
     world.run_for(MINUTE);
     assert!(get_stack(&world).is_left_with_failure("app"));
+    assert_eq!(list_outcomes(&world).last(), Some(&ReleaseOutcome::Failed));
+    assert_eq!(plan_stack_acceptance(&world.state, "shop", None), None);
+    assert!(plan_stack_undo(&world.state, "shop", None).unwrap_err().to_string().contains("--with-data"));
     // A full disk must not take it.
     assert!(get_stack(&world).list_points().any(|(release, point)| release.number == 2 && !point.is_settled));
     apply(&mut world, create_wiki("failing:3"));

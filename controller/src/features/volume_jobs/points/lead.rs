@@ -214,7 +214,10 @@ impl PointJob {
             };
             self.job.send_note(format!("waiting to try again: {error:#}"));
             let is_late = first_loss.get_or_insert_with(Instant::now).elapsed() > RETRY_TIME;
-            if is_late || !wait_for_agents(&self.job, &point.data).await {
+            if point.is_automatic() {
+                // Only the state ends this wait, when the data is gone.
+                wait_for_agents(&self.job, &point.data).await;
+            } else if is_late || !wait_for_agents(&self.job, &point.data).await {
                 return Err(error);
             }
         }

@@ -42,6 +42,9 @@ pub enum Work {
 pub fn find_work(state: &State, stack: &Stack, now: Timestamp) -> Option<Work> {
     let (release, point) = stack.find_last_point()?;
     let steps = Steps { state, stack, release, point, now: now.max(state.now()) };
+    if explain_wait(state, stack).is_some() {
+        return Some(Work::Wait(None));
+    }
     match point.step {
         PointStep::Preparing | PointStep::Stopping | PointStep::Taking => Some(match steps.find_failure() {
             Some(reason) => steps.propose(PointNews::Failed { reason }),
@@ -54,6 +57,31 @@ pub fn find_work(state: &State, stack: &Stack, now: Timestamp) -> Option<Work> {
         PointStep::Failed => plan_take_back(state, stack, point).map(|command| Work::Propose(command.into())),
         PointStep::Open | PointStep::Cancelled | PointStep::Skipped | PointStep::Expired => None,
     }
+}
+
+/// Returns why an automatic return waits for a node. To give up would start the failed version again, on data
+/// that it has half migrated. It does not wait for data that is gone.
+#[must_use]
+pub fn explain_wait(state: &State, stack: &Stack) -> Option<String> {
+    let (_, point) = stack.find_last_point()?;
+    let can_end = point.is_automatic()
+        && point.is_in_progress()
+        && point.holds_versions()
+        && point.obstacle != Some(ReturnObstacle::Recovered)
+        && point.data.iter().all(|entry| state.is_in_place(entry));
+    if !can_end {
+        return None;
+    }
+    describe_down_node(state, point).or_else(|| {
+        let name = find_lost_task(state, stack, point).filter(|_| point.step != PointStep::Replacing)?;
+        Some(format!("{name} may still run on a node that is down"))
+    })
+}
+
+fn describe_down_node(state: &State, point: &RestorePoint) -> Option<String> {
+    let is_down = |id| state.node(id).is_some_and(|node| node.status.state == NodeState::Down);
+    let entry = point.data.iter().find(|entry| is_down(entry.node))?;
+    Some(format!("node {}, which has {}, is down", state.node_name(entry.node), entry.data))
 }
 
 struct Steps<'a> {
@@ -90,6 +118,17 @@ impl<'a> Steps<'a> {
         node.is_some_and(|node| node.status.state != NodeState::Down)
     }
 
+    /// Returns the time from which the limit of the step counts. A wait for a node must not use it up.
+    fn find_step_start(&self) -> Timestamp {
+        let Steps { state, stack, point, .. } = *self;
+        if !point.is_automatic() {
+            return point.since;
+        }
+        let tasks = state.services_of(&stack.name).flat_map(|service| state.tasks_of(service.id));
+        let nodes = tasks.filter_map(|task| task.node).chain(point.data.iter().map(|entry| entry.node));
+        nodes.filter_map(|id| state.node(id)).map(|node| node.status.since).fold(point.since, Ord::max)
+    }
+
     /// Returns why the point cannot be taken any more.
     fn find_failure(&self) -> Option<String> {
         let Steps { state, stack, release, point, .. } = *self;
@@ -102,12 +141,12 @@ impl<'a> Steps<'a> {
             if !state.is_in_place(entry) {
                 return Some(format!("{data} is no longer on node {node}"));
             }
-            if state.node(entry.node).is_some_and(|node| node.status.state == NodeState::Down) {
-                return Some(format!("node {node}, which has {data}, is down"));
-            }
             if point.step != PointStep::Preparing && is_busy(state, data) {
                 return Some(format!("{data} is being moved or restored"));
             }
+        }
+        if let Some(reason) = describe_down_node(state, point) {
+            return Some(reason);
         }
         point.restores.as_ref()?;
         if point.obstacle == Some(ReturnObstacle::Recovered) {
@@ -164,7 +203,7 @@ impl<'a> Steps<'a> {
             |task: &&Arc<Task>| !task.is_final() && (task.is_wanted() || self.is_on_live_node(task));
         let Some(task) = tasks.find(is_left) else { return self.propose(PointNews::Stopped) };
         // Dependents stop first, so the periods can follow each other.
-        let deadline = services.iter().fold(self.point.since.plus(STOP_MARGIN), |deadline, service| {
+        let deadline = services.iter().fold(self.find_step_start().plus(STOP_MARGIN), |deadline, service| {
             let periods = service.templates.values().map(|own| own.spec.container.stop_grace_period);
             deadline.plus(periods.max().unwrap_or_default())
         });
@@ -175,7 +214,7 @@ impl<'a> Steps<'a> {
     }
 
     fn take(&self) -> Work {
-        let deadline = self.point.is_quiet.then(|| self.point.since.plus(MAX_TAKING_TIME));
+        let deadline = self.point.is_quiet.then(|| self.find_step_start().plus(MAX_TAKING_TIME));
         if deadline.is_some_and(|deadline| deadline <= self.now) {
             return self.propose(PointNews::Failed { reason: "the nodes have taken too long".to_owned() });
         }
