@@ -15,19 +15,21 @@ use wharf_tests::{Cluster, Process, wait_for};
 
 const UPDATE_STEPS: [&str; 4] = ["preparing", "stopping", "taking", "starting"];
 const RETURN_STEPS: [&str; 5] = ["preparing", "stopping", "taking", "replacing", "starting"];
+/// The last one is the part of "starting" in which the new version runs.
+const FAILING_STEPS: [&str; 4] = ["preparing", "stopping", "taking", "migrating"];
 /// An automatic return stops the tasks while it prepares, so its step "stopping" can be too short to see.
 const AUTOMATIC_STEPS: [&str; 4] = ["preparing", "taking", "replacing", "starting"];
 /// Time for which one agent runs.
 const TURN: Duration = Duration::from_millis(50);
 const STEP_TIMEOUT: Duration = Duration::from_secs(180);
 
-fn start_wiki(controllers: u8) -> Wiki {
+fn start_wiki(controllers: u8, has_health_check: bool) -> Wiki {
     Wiki::start(Setup {
         controllers,
         formats: [EXT4, BTRFS],
         layout: Layout::Apart,
         entries: ALL_ENTRIES,
-        has_health_check: false,
+        has_health_check,
     })
 }
 
@@ -67,10 +69,12 @@ fn follow_steps(wiki: &mut Wiki, line: &str, steps: &[&str], act: impl Fn(&mut C
             signal_agent(&wiki.cluster, agent, Signal::SIGSTOP);
             let release = wiki.read_last_release();
             let step = release["point"]["step"].as_str().unwrap_or_default();
-            if step == *expected {
+            let awaits_migration = *expected == "migrating" && step == "starting";
+            if step == *expected || (awaits_migration && !wiki.ledger.lock().starts.is_empty()) {
                 break;
             }
-            let may_come = [last, "", "stopping"].contains(&step) && start.elapsed() < STEP_TIMEOUT;
+            let may_come = (awaits_migration || [last, "", "stopping"].contains(&step))
+                && start.elapsed() < STEP_TIMEOUT;
             assert!(
                 may_come && !client.has_exited(),
                 "{expected} does not follow {last}: {release}\n{}",
@@ -79,14 +83,14 @@ fn follow_steps(wiki: &mut Wiki, line: &str, steps: &[&str], act: impl Fn(&mut C
         }
         eprintln!("{line}: {expected} after {:?}", start.elapsed());
         act(&mut wiki.cluster);
-        last = *expected;
+        last = if *expected == "migrating" { "starting" } else { *expected };
     }
     client
 }
 
 /// Has `kill` strike at each step of an update that fails, of its automatic return, and of a user's return.
 fn check_kills(wiki: &mut Wiki, kill: fn(&mut Cluster)) {
-    let (line, steps) = (wiki.format_apply(2), [UPDATE_STEPS, AUTOMATIC_STEPS].concat());
+    let (line, steps) = (wiki.format_apply(2), [FAILING_STEPS, AUTOMATIC_STEPS].concat());
     let mut client = follow_steps(wiki, &line, &steps, kill);
     let code = wait_for("the client ends", 90, || client.exit_code());
     assert_eq!(code, 1, "{}", client.output());
@@ -102,7 +106,7 @@ fn check_kills(wiki: &mut Wiki, kill: fn(&mut Cluster)) {
 
 #[test]
 fn the_leader_is_killed_at_each_step() {
-    check_kills(&mut start_wiki(3), |cluster| {
+    check_kills(&mut start_wiki(3, /* has_health_check */ true), |cluster| {
         let leader = cluster.leader();
         cluster.kill_controller(leader);
         cluster.start_controller(leader);
@@ -111,7 +115,7 @@ fn the_leader_is_killed_at_each_step() {
 
 #[test]
 fn the_agents_and_the_client_are_killed_at_each_step() {
-    let mut wiki = start_wiki(1);
+    let mut wiki = start_wiki(1, /* has_health_check */ false);
     check_kills(&mut wiki, |cluster| {
         for index in 0..2 {
             cluster.kill_agent(index);
