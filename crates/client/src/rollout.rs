@@ -603,9 +603,10 @@ impl RolloutWatcher<'_> {
     fn add_task_reasons(&self, message: &str) -> String {
         let mut task_by_reason: BTreeMap<&str, &Task> = BTreeMap::new();
         let has_reason = |task: &&Task| {
-            !message.contains(&task.message)
-                // A successor that was only prepared would be taken for the task that still serves.
-                && (task.state() != Some(TaskState::Ready) || !task.must_stop())
+            // A successor that was only prepared would be taken for the task that still serves.
+            let was_only_prepared = task.state() == Some(TaskState::Ready) && task.must_stop();
+            let is_news = !was_only_prepared && !message.contains(&task.message);
+            is_news
                 && !self.before.ended.contains(&task.id)
                 && matches!(
                     task.state(),

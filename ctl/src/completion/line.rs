@@ -290,7 +290,7 @@ mod tests {
             ("node drain ", vec![Kind::Node]),
             ("exec -it ", vec![Kind::Task, Kind::Service]),
             ("scale ", vec![Kind::Service]),
-            ("update --image x ", vec![Kind::Service]),
+            ("update ", vec![Kind::Stack, Kind::Service]),
             ("rollout undo ", vec![Kind::Stack, Kind::Service]),
             ("rm node ", vec![Kind::Node]),
             ("volume move data --to ", vec![Kind::Node]),
