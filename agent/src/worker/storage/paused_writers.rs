@@ -73,7 +73,7 @@ impl PausedWriters {
                     match worker.set_paused(task, true).await {
                         // Its program has just ended, and writes no more.
                         Err(RuntimeError::NotFound(_) | RuntimeError::NotRunning(_)) => {
-                            paused.writers.retain(|other| *other != task)
+                            paused.writers.retain(|other| *other != task);
                         }
                         result => result.with_context(failed)?,
                     }
