@@ -19,7 +19,9 @@ use wharf_proto::v1::{Problem, Remedy};
 use crate::{
     Kind, Severity,
     legacy::is_repetition,
+    points::DATA_IS_BACK,
     problem::{advise, create_problem, offer_all_logs, offer_log},
+    updates::append_sentence,
 };
 
 /// Time after which it is reported that a registry does not answer the checks for new images.
@@ -93,8 +95,22 @@ fn judge_deployment(state: &State, source: &str, stack: &str, deployment: &Deplo
     };
     let title = format!("Commit {commit} of {stack} {title}");
     let remedies = offer_failed_log(state, stack, deployment).into_iter().chain([remedy]).collect();
-    let problem = create_problem(kind, stack, Severity::Warning, title, reason, remedies);
+    let mut problem = create_problem(kind, stack, Severity::Warning, title, reason, remedies);
+    if deployment.state == DeploymentState::RolledBack && has_data_returned(state, stack, deployment) {
+        append_sentence(&mut problem, DATA_IS_BACK);
+    }
     Some(Problem { stack: stack.to_owned(), since: deployment.since.0, ..problem })
+}
+
+/// Returns whether the newest restore point of a stack has brought back the data from before a deployment.
+fn has_data_returned(state: &State, name: &str, deployment: &Deployment) -> bool {
+    let Some(stack) = state.stack(name) else { return false };
+    let Some((rollback, point)) = stack.list_points().next() else { return false };
+    let mut commits = rollback.undoes.iter().filter_map(|number| stack.release(*number)?.commit.as_ref());
+    point.is_automatic()
+        && point.taken.is_some()
+        && !point.holds_versions()
+        && commits.any(|(_, number)| *number == deployment.number)
 }
 
 /// Returns the remedy that shows the log of a task that has failed after a commit was applied.

@@ -19,6 +19,10 @@ use crate::{
     updates::append_sentence,
 };
 
+/// Sentence for a failed update whose data has returned by itself.
+pub(crate) const DATA_IS_BACK: &str =
+    "The data from before the update is back, and no confirmed write is lost.";
+
 /// Returns whether a problem only says that a service waits, while a restore point makes it wait.
 #[must_use]
 pub fn is_excused_by_point(problem: &Problem, state: &State, service: &Service) -> bool {
@@ -73,7 +77,7 @@ pub fn explain_point(problem: &mut Problem, state: &State, service: &Service) {
     let Some(last) = changes.find(|release| release.origin != ReleaseOrigin::Restart) else { return };
     let point = last.point.as_deref();
     if point.is_some_and(|point| point.is_automatic() && point.taken.is_some() && !point.holds_versions()) {
-        append_sentence(problem, "The data from before the update is back, and no confirmed write is lost.");
+        append_sentence(problem, DATA_IS_BACK);
     }
     let mut undone = last.undoes.iter().filter_map(|number| stack.release(*number));
     let has_failed_point =

@@ -84,7 +84,7 @@ pub(super) async fn create_plan(
         set_aside: call.to_requester().now.millis_since(planned.taken),
         obstacle: String::new(),
     };
-    describe_return(&planned, &returned, &mut changes);
+    describe_return(state, &planned, &returned, &mut changes);
     Ok(UndoPlan {
         plan: Some(changes),
         to: planned.to,

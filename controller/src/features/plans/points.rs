@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use wharf_cluster::{
     backup::SET_REPOSITORY_COMMAND,
     command::Command,
-    model::{DataId, Gap, PointStep, RestorePoint},
+    model::{DataId, Gap, PointStep, Progress, ReleaseOutcome, RestorePoint},
     releases::points::{ReturnPlan, can_back_up, preview_point},
     state::State,
 };
@@ -124,8 +124,29 @@ fn explain_gap(state: &State, data: &DataId, gap: Gap) -> String {
     }
 }
 
+/// Returns a warning if a stack returns to the data that a failed or undone release has left.
+fn warn_of_origin(state: &State, stack: &str, to: u64) -> Option<String> {
+    let release = state.stack(stack)?.release(to)?;
+    let has_failed = match release.outcome {
+        ReleaseOutcome::Failed | ReleaseOutcome::RolledBack => true,
+        ReleaseOutcome::Undone => release.services.values().any(|change| change.progress == Progress::Failed),
+        _ => return None,
+    };
+    let finding = if has_failed {
+        "has failed, and this is the data which that failed version left, perhaps half migrated"
+    } else {
+        "was undone, and this is the data which that version left"
+    };
+    Some(format!("release {to} {finding}. For the data from before it, choose an earlier release"))
+}
+
 /// Lets the plan of a return begin with what it means for the data.
-pub fn describe_return(planned: &ReturnPlan, returned: &DataReturn, plan: &mut PlanStackResponse) {
+pub fn describe_return(
+    state: &State,
+    planned: &ReturnPlan,
+    returned: &DataReturn,
+    plan: &mut PlanStackResponse,
+) {
     let stack = &planned.rollback.spec.name;
     let warn = |text: String| PlannedNote::warning(NoteKind::Data, stack, text);
     let mut notes = vec![warn(format!(
@@ -134,6 +155,9 @@ pub fn describe_return(planned: &ReturnPlan, returned: &DataReturn, plan: &mut P
         name_data(&returned.data),
         returned.describe_writes()
     ))];
+    if let Some(text) = warn_of_origin(state, stack, planned.to) {
+        notes.insert(0, warn(text));
+    }
     let gaps = planned.gaps.iter();
     notes.extend(
         gaps.map(|(data, _)| warn(format!("{data} is not in the restore point, so it stays as it is"))),

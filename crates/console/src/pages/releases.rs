@@ -109,6 +109,10 @@ fn render_release(
     let number = release.number;
     let is_current = releases.last().is_some_and(|last| last.number == number);
     let has_worked = find_verdict(release) == "good";
+    let is_discarded = matches!(
+        release.outcome(),
+        Some(ReleaseOutcome::Failed | ReleaseOutcome::RolledBack | ReleaseOutcome::Undone)
+    );
     let is_return = release.data_return.is_some();
     let reason = describe_reason(release);
     let may_deploy = rights.allows(Action::Deploy, stack);
@@ -126,7 +130,7 @@ fn render_release(
             @if let Some(step) = release.point.as_ref().and_then(|point| point.describe_step(is_return)) {
                 p .muted { "The cluster is " (step) "." }
             }
-            @if release.restorable_at > 0 {
+            @if release.restorable_at > 0 && !is_discarded {
                 p .muted { "A restore point has its data as it was " (render_age(release.restorable_at)) "." }
             }
             @if !release.services.is_empty() || !release.objects.is_empty() || !release.volumes.is_empty() {
@@ -155,17 +159,44 @@ fn render_release(
                         button { "Return to release " (number) "…" }
                     }
                 }
-                @if may_deploy && release.restorable_at > 0 {
-                    form method="post" action="plan-undo" {
-                        input type="hidden" name="name" value=(stack);
-                        input type="hidden" name="release" value=(number);
-                        input type="hidden" name="with-data" value="on";
-                        button { "Return with its data…" }
-                    }
+                @if may_deploy && release.restorable_at > 0 && !is_discarded {
+                    (render_return_button(stack, number, "Return with its data…"))
                 }
             }
+            @if release.restorable_at > 0 && is_discarded { (render_left_data(stack, release, may_deploy)) }
             // The action `plan-undo` fills this element.
             div id={ "undo-" (number) } data-keep {}
+        }
+    }
+}
+
+/// Renders the data of a failed or undone release. It is folded, because most users who look here want the
+/// data from before that release.
+fn render_left_data(stack: &str, release: &Release, may_deploy: bool) -> Markup {
+    let has_failed = matches!(find_verdict(release), "failed" | "rolled back");
+    let kind = if has_failed { "failed" } else { "undone" };
+    html! {
+        details {
+            summary { "Data that this " (kind) " version left" }
+            p .muted {
+                "A restore point has it as it was " (render_age(release.restorable_at)) ". "
+                @if has_failed { "It may be half migrated. " }
+                "For the data from before this release, choose an earlier one."
+            }
+            @if may_deploy {
+                div .actions { (render_return_button(stack, release.number, "Return to this data anyway…")) }
+            }
+        }
+    }
+}
+
+fn render_return_button(stack: &str, number: u64, label: &str) -> Markup {
+    html! {
+        form method="post" action="plan-undo" {
+            input type="hidden" name="name" value=(stack);
+            input type="hidden" name="release" value=(number);
+            input type="hidden" name="with-data" value="on";
+            button { (label) }
         }
     }
 }
@@ -224,20 +255,23 @@ pub(crate) fn render_undo_plan(stack: &str, undo: &UndoPlan) -> Markup {
     html! {
         div id={ "undo-" (release) } {
             @if let Some(plan) = &undo.plan {
-                (render_changes(plan))
-                @for kept in &undo.kept { p { (describe_kept(kept)) } }
-                div .actions {
-                    (buttons::render_button(
-                        "undo",
-                        &[
-                            ("name", stack),
-                            ("release", &release),
-                            ("version", &plan.version.to_string()),
-                            ("with-data", with_data),
-                        ],
-                        "Apply this plan",
-                        &question,
-                    ))
+                div .undo {
+                    (render_changes(plan))
+                    @for kept in &undo.kept { p { (describe_kept(kept)) } }
+                    div .actions {
+                        (buttons::render_button(
+                            "undo",
+                            &[
+                                ("name", stack),
+                                ("release", &release),
+                                ("version", &plan.version.to_string()),
+                                ("with-data", with_data),
+                            ],
+                            "Apply this plan",
+                            &question,
+                        ))
+                    }
+                    button type="button" data-dismiss { "Cancel" }
                 }
             }
         }
