@@ -20,6 +20,7 @@ fn task(spec: ContainerSpec) -> TaskAssignment {
         blocks_metadata: false,
         is_awaited: false,
         holds_clients: false,
+        route_ports: Vec::new(),
         follows_compose: false,
         awaits_release: false,
         release_timeout: std::time::Duration::ZERO,

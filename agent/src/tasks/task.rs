@@ -98,6 +98,8 @@ pub struct TaskAssignment {
     pub is_awaited: bool,
     /// Set while a release holds the task's clients back, so that its data can return without a loss.
     pub holds_clients: bool,
+    /// Ports to which routes lead while the clients are held back; 0 for that of the image. May change.
+    pub route_ports: Vec<u16>,
     /// Set if the task behaves as a container of Docker Compose, and not as a task of Swarm.
     pub follows_compose: bool,
     /// Set while other nodes may still send new connections to the task. A task that should stop waits until
@@ -277,6 +279,7 @@ impl TryFrom<v1::AssignedTask> for TaskAssignment {
             blocks_metadata: message.blocks_metadata,
             is_awaited: message.is_awaited,
             holds_clients: message.holds_clients,
+            route_ports: message.route_ports.iter().filter_map(|port| u16::try_from(*port).ok()).collect(),
             follows_compose: message.follows_compose,
             awaits_release: message.awaits_release,
             release_timeout,

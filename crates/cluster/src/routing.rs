@@ -42,6 +42,7 @@ pub(crate) use ports::{is_traefik, publishes_port};
 pub use reach::needs_ingress;
 pub use shadows::describe_shadow;
 pub(crate) use updates::warn_about_update;
+pub use versions::list_route_ports;
 
 use crate::{
     command::Command,

@@ -2,7 +2,8 @@
 //!
 //! Such a program usually migrates its data first, and then listens. Its files do not say where: images
 //! expose ports that they never use, and some open SSH long before HTTP. So the node waits for the ports at
-//! which the previous version listened.
+//! which the previous version listened. It knows none of a service that is new, renamed or from another node,
+//! and then waits for those at which clients arrive.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,6 +11,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use wharf_cluster::model::Protocol;
+use wharf_routes::table::Port;
 
 use crate::network::ports::list_process_ports;
 use crate::worker::Assignment;
@@ -38,17 +40,34 @@ impl Runner {
         }
     }
 
-    /// Returns the ports at which the program has to listen before its clients are admitted. If this agent
-    /// has not seen the previous version stop, these are the published ones.
+    /// Returns the ports at which the program has to listen before its clients are admitted.
     pub(super) fn list_awaited_ports(&self) -> BTreeSet<u16> {
         let task = self.assignment.borrow().task.clone();
         let Some(task) = task.filter(|task| task.holds_clients) else { return BTreeSet::new() };
         let former = self.worker.former_listeners.lock().get(&task.service_id).cloned();
-        former.unwrap_or_else(|| {
-            let ports = task.container.iter().flat_map(|container| &container.ports);
-            ports.filter(|port| port.protocol == Protocol::Tcp).map(|port| port.target).collect()
-        })
+        let ports = task.container.iter().flat_map(|container| &container.ports);
+        let published = ports.filter(|port| port.protocol == Protocol::Tcp).map(|port| port.target).collect();
+        let exposed = self.prepared.as_ref().and_then(|prepared| prepared.exposed_port);
+        choose_ports(former, published, &task.route_ports, exposed)
     }
+}
+
+/// Chooses the awaited ports. `former` is `None` if this agent has not seen the previous version stop, and
+/// `exposed` is the port of the image.
+fn choose_ports(
+    former: Option<BTreeSet<u16>>,
+    published: BTreeSet<u16>,
+    routed: &[u16],
+    exposed: Option<u16>,
+) -> BTreeSet<u16> {
+    let mut ports = match former {
+        Some(former) if !former.is_empty() => return former,
+        // The previous version has not used its published ports.
+        Some(_) => BTreeSet::new(),
+        None => published,
+    };
+    ports.extend(routed.iter().map(|port| if *port == 0 { Port::default().choose(exposed) } else { *port }));
+    ports
 }
 
 /// Waits until the network namespace of a process listens at `ports`, or its clients are no longer held back.
@@ -68,5 +87,20 @@ pub(super) async fn wait_until_listening(
             return;
         }
         sleep(POLL_INTERVAL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn without_known_listeners_the_ports_of_clients_are_awaited() {
+        let none = BTreeSet::<u16>::new;
+        assert_eq!(choose_ports(None, none(), &[3000], Some(22)), BTreeSet::from([3000]));
+        assert_eq!(choose_ports(None, BTreeSet::from([22]), &[0], Some(8080)), BTreeSet::from([22, 8080]));
+        assert_eq!(choose_ports(Some(none()), BTreeSet::from([22]), &[0], None), BTreeSet::from([80]));
+        assert_eq!(choose_ports(Some(BTreeSet::from([81])), none(), &[3000], None), BTreeSet::from([81]));
+        assert_eq!(choose_ports(None, none(), &[], Some(8080)), none());
     }
 }

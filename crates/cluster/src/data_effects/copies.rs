@@ -2,7 +2,7 @@
 
 use super::{DataEffect, EffectKind, uses::Comparison};
 use crate::{
-    backup::{find_backup_policy, has_default_backups},
+    backup::{Coverage, Omission, assess_coverage, find_backup_policy, has_default_backups},
     model::{DataId, ServiceName},
 };
 use std::collections::BTreeMap;
@@ -42,7 +42,9 @@ pub(super) fn list_effects(comparison: &Comparison<'_>) -> Vec<DataEffect> {
                 .active_backup_policy(new)
                 .is_none_or(|kept| kept.schedule.is_none() && policy.schedule.is_some())
         });
-        let ends_default = old.backups.last_good.is_some()
+        // Before the first backup, a user's change ends them, although its file says nothing about them.
+        let lacks_permit = assess_coverage(after, new) == Coverage::Omitted(Omission::RepositoryPermit);
+        let ends_default = (old.backups.last_good.is_some() || lacks_permit)
             && has_default_backups(before, old)
             && find_backup_policy(after, new).is_none_or(|kept| kept.schedule.is_none());
         if ends_declared || ends_default {

@@ -140,7 +140,7 @@ impl DataEffect {
             ),
             EffectKind::BackupEnds => format!(
                 "the backups of {data} end; to keep them, declare the volume with x-wharf-backup in the stack that \
-                 uses it"
+                 uses it; a user's stack needs the permit backup:cluster for the cluster's repository"
             ),
             EffectKind::StandbyEnds => format!("the standby of {data} ends, so only one node has its data"),
             EffectKind::AnotherWriter { other } => {

@@ -6,6 +6,7 @@ use crate::{
     model::{Protocol, Service, TaskTemplate, local_name::local_name},
     state::route_labels::select_route_labels,
 };
+use std::collections::BTreeSet;
 use wharf_routes::{
     labels::{Declarations, Receiver, Router, read_labels},
     table::Port,
@@ -44,6 +45,21 @@ pub(super) fn read_versions(service: &Service, reads_traefik: bool) -> Vec<Versi
         Some(VersionRoutes { version, declared, lowest_port })
     };
     service.templates.keys().copied().filter_map(read_version).collect()
+}
+
+/// Returns the ports to which the routes of a service lead. `None` stands for the port of its image.
+#[must_use]
+pub fn list_route_ports(service: &Service) -> BTreeSet<Option<u16>> {
+    let Some(routes) = VersionRoutes::read_current(service, /* reads_traefik */ true) else {
+        return BTreeSet::new();
+    };
+    let ports = routes.declared.routers.iter().filter_map(|router| routes.find_port(router));
+    ports
+        .map(|port| match port {
+            Port::Fixed(port) => Some(port),
+            Port::Lowest(declared) => declared,
+        })
+        .collect()
 }
 
 fn find_lowest_port(template: &TaskTemplate) -> Option<u16> {

@@ -187,3 +187,16 @@ fn those_that_ran_for_an_admin_outlast_later_authors_and_never_end_silently() {
     world.request(Command::SetNodeLabels { node: world.node(0), set, remove: Vec::new() }).unwrap();
     assert!(describe_end(&world).unwrap().contains("is not trusted"));
 }
+
+#[test]
+fn a_plan_says_that_a_user_ends_them_before_the_first_one() {
+    let mut world = create_world();
+    apply(&mut world, create_service("db:1", VOLUME), None);
+    write(&mut world, DB);
+    let before = world.state.clone();
+    let of_user = ServiceSpec { author: Author::User(Vec::new()), ..create_service("db:2", VOLUME) };
+    apply(&mut world, of_user, None);
+    assert_eq!(find_policy(&world), None);
+    let effects = list_data_effects(&before, &world.state, "shop", &DeclaredVolumes::new());
+    assert!(effects.iter().any(|effect| effect.kind == EffectKind::BackupEnds), "{effects:?}");
+}

@@ -21,6 +21,7 @@ use wharf_cluster::{
         list_chores, plan_return, preview_point, report,
     },
     releases::{plan_stack_acceptance, plan_stack_undo},
+    routing::list_route_ports,
 };
 
 const MINUTE: u64 = 60_000;
@@ -413,4 +414,21 @@ fn only_a_chosen_release_returns_past_an_update_without_a_point() {
     apply(&mut world, declined);
     assert!(plan_return(&world.state, "shop", None).is_err());
     assert_eq!(plan_return(&world.state, "shop", Some(1)).unwrap().rollback.restores, Some(2));
+}
+
+#[test]
+fn a_renamed_service_is_held_and_its_route_names_the_awaited_port() {
+    let create = |image: &str| {
+        edit(create_wiki(image), "app", |app| {
+            app.template.container.ports.clear();
+            app.labels.insert("wharf.route".to_owned(), "wiki.example.org:3000".to_owned());
+        })
+    };
+    let mut world = create_world(1);
+    apply(&mut world, create("wiki:1"));
+    world.request(to_command(rename_app(create("wiki:2")))).unwrap();
+    run_to(&mut world, PointStep::Starting);
+    assert!(world.state.holds_clients(world.service("shop/web")));
+    assert_eq!(list_route_ports(world.service("shop/web")), BTreeSet::from([Some(3000)]));
+    assert!(list_route_ports(world.service("shop/db")).is_empty());
 }

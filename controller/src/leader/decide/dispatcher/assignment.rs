@@ -280,6 +280,7 @@ impl Assignment {
                 || is_awaited_by_rollout(service, task)
                 || has_changed_node(state, task),
             holds_clients: state.holds_clients(service),
+            route_ports: list_held_route_ports(state, service),
             follows_compose,
             origin: Some(describe_origin(service, task)),
             stop_timeout: state.find_stop_timeout(task).map(|timeout| to_millis(timeout.to_duration())),
@@ -305,6 +306,15 @@ impl Assignment {
             },
         })
     }
+}
+
+/// Returns the ports at which routes expect a service whose clients are held back; 0 for that of its image.
+fn list_held_route_ports(state: &State, service: &Service) -> Vec<u32> {
+    if !state.holds_clients(service) {
+        return Vec::new();
+    }
+    let ports = wharf_cluster::routing::list_route_ports(service);
+    ports.into_iter().map(|port| u32::from(port.unwrap_or(0))).collect()
 }
 
 /// Returns the volumes of a container's relative mounts (such as `./data`) that are tied to `node`. The agent
