@@ -68,6 +68,8 @@ define_kinds! {
     MissingBackupSecret,
     /// The backups of a volume have no repository.
     NoRepository,
+    /// A deleted volume cannot come back under a name that another one has.
+    TakenVolumeName,
     /// The copy that is to be deleted is the data of the volume.
     LiveCopy,
     /// The copy that is to be deleted is the only one.

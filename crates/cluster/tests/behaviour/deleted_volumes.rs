@@ -57,6 +57,18 @@ fn confirm(world: &mut World, node: NodeId, id: u64) {
     world.propose(Command::ForgetVolumes { node, names: vec![VOLUME.to_owned()] }).unwrap();
 }
 
+/// Deletes a volume, and creates another one of its name. Returns the command that brings the first back.
+pub fn take_name_of_deleted_volume(world: &mut World) -> Command {
+    let (left, node) = leave_volume();
+    *world = left;
+    let id = delete(world);
+    confirm(world, node, id);
+    report_volumes(world, node, &[]);
+    let create = Command::CreateVolume { name: VOLUME.to_owned(), spec: VolumeSpec::default(), node: None };
+    world.request(create).unwrap();
+    undelete(id, VOLUME)
+}
+
 fn undelete(id: u64, name: &str) -> Command {
     Command::UndeleteVolume { id, name: name.to_owned() }
 }
@@ -163,6 +175,6 @@ fn the_way_back_is_named_before_and_after_a_new_volume_takes_the_name() {
     apply(&mut world);
     assert_eq!(warn(&world, "admin"), "");
     let refusal = world.request(undelete(id, VOLUME)).unwrap_err().to_string();
-    let steps = format!("wharf down shop && wharf volume rm shop_data && wharf volume undelete {id:x}");
+    let steps = format!("wharf volume rm shop_data, and undelete {id:x}");
     assert!(refusal.contains(&steps) && refusal.contains("--as shop_data_old"), "{refusal}");
 }

@@ -79,6 +79,7 @@ fn list_causes(kind: RejectionKind) -> &'static [Cause] {
         Kind::MissingDriverSecret => &[volumes::omit_secret_of_driver],
         Kind::MissingBackupSecret => &[volumes::omit_secret_of_backups],
         Kind::NoRepository => &[volumes::omit_repository],
+        Kind::TakenVolumeName => &[volumes::undelete_beside_namesake, volumes::undelete_in_place_of_namesake],
         Kind::LiveCopy => &[volumes::remove_live_copy, volumes::remove_live_copy],
         Kind::OnlyCopy => &[volumes::remove_only_copy],
         Kind::CopyOfPlugin => &[volumes::remove_copy_of_plugin],

@@ -167,6 +167,9 @@ fn a_service_that_an_earlier_console_has_stopped_is_shown_so_and_starts() {
 fn a_drain_names_the_stopped_services_whose_data_it_leaves_behind() {
     let mut world = start_shop();
     let home = world.running("shop/db")[0].node.unwrap();
+    for node in Vec::from_iter(world.state.nodes().map(|node| node.id)) {
+        crate::standbys::report_volumes(&mut world, node, if node == home { &["shop_data"] } else { &[] });
+    }
     switch(&mut world, &[], STOP);
     world.run_for(60_000);
 

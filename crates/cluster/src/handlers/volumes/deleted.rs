@@ -10,16 +10,14 @@ use crate::{
     level::Level,
     model::{
         AccessKind, AccessValue, AuditEntry, BackupHistory, Custody, DeletedVolume, DeletedVolumeReport,
-        DeletionNews, DeletionOrder, Node, NodeState, StackSpec, StandbyHistory, Volume, VolumeSpec,
-        find_volume_owner,
+        DeletionNews, DeletionOrder, Node, NodeState, StandbyHistory, Volume, VolumeSpec, find_volume_owner,
     },
-    state::{KeepObstacle, Rejection, State},
+    state::{KeepObstacle, Rejection, RejectionKind, State},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
-use wharf_units::CommandLine;
 
 impl State {
     /// Returns the deleted volumes that a caller may see, bring back and erase: those that it could use
@@ -35,40 +33,6 @@ impl State {
                 rights.is_admin() || (was_user && rights.allows(Action::Deploy, record.find_owner()));
             may_reach && record.order == DeletionOrder::Keep
         })
-    }
-
-    /// Returns a warning for each volume that `spec` creates while the caller can bring back one of its name.
-    #[must_use]
-    pub fn describe_deleted_namesakes(
-        &self,
-        rights: &Rights,
-        account: Option<&str>,
-        spec: &StackSpec,
-    ) -> Vec<String> {
-        let is_created = |volume: &Volume| {
-            let is_of_new_service = volume.image_mount.as_deref().is_some_and(|mount| {
-                *mount.service.stack == *spec.name
-                    && spec.services.contains_key(&*mount.service.service)
-                    && self.service_named(&mount.service).is_none()
-            });
-            self.volume(&volume.name).is_none()
-                && (spec.volumes.contains_key(&*volume.name) || is_of_new_service)
-        };
-        let records = Vec::from_iter(
-            self.list_reachable_deleted_volumes(rights, account).filter(|record| is_created(&record.volume)),
-        );
-        let mut warnings = Vec::new();
-        for record in &records {
-            let name = &record.volume.name;
-            let is_unique = records.iter().filter(|other| other.volume.name == *name).count() == 1;
-            let word = if is_unique { name.to_string() } else { record.format_id() };
-            let command = CommandLine::wharf(["volume", "undelete", word.as_str()]);
-            warnings.push(format!(
-                "volume {name} starts empty, although a deleted volume of that name can still come back; to get \
-                 its data, first run: {command}"
-            ));
-        }
-        warnings
     }
 
     /// Returns whether a node's report of its deleted volumes would change the state.
@@ -185,7 +149,7 @@ pub(crate) fn undelete(id: u64, name: &str) -> Handler<'_> {
         let record = find_kept(state, id)?;
         let has_data = |node: &NodeId| state.node(*node).is_some_and(|node| node.volumes.has_data_of(name));
         if state.volume(name).is_some() || record.nodes.keys().any(has_data) {
-            return Err(Rejection::Conflict(describe_taken_name(state, record, name)));
+            return Err(refuse_taken_name(state, record, name));
         }
         for (node, custody) in record.list_needed_nodes() {
             check_node_can_return(state, record, node, custody)?;
@@ -205,24 +169,24 @@ pub(crate) fn undelete(id: u64, name: &str) -> Handler<'_> {
     })
 }
 
-/// Returns the ways to bring a volume back whose name is taken. They use its id, because the removal of the
+/// Names the ways to bring a volume back whose name is taken. They use its id, because the removal of the
 /// present volume leaves two deleted ones of that name.
-fn describe_taken_name(state: &State, record: &DeletedVolume, name: &str) -> String {
+fn refuse_taken_name(state: &State, record: &DeletedVolume, name: &str) -> Rejection {
     let id = record.format_id();
     let mut free = format!("{name}_old");
     while state.volume(&free).is_some() {
         free.push_str("_old");
     }
-    let beside = CommandLine::wharf(["volume", "undelete", id.as_str(), "--as", free.as_str()]);
-    let text = format!("there is already a volume {name}: choose another name with --as: {beside}");
-    let Some(present) = state.volume(name) else { return text };
-    let users = state.services_using_volume(&present.name);
-    let stacks = BTreeSet::from_iter(users.iter().map(|user| &*user.stack));
-    let mut steps =
-        Vec::from_iter(stacks.into_iter().map(|stack| CommandLine::wharf(["down", stack]).to_string()));
-    steps.push(CommandLine::wharf(["volume", "rm", name]).to_string());
-    steps.push(CommandLine::wharf(["volume", "undelete", id.as_str()]).to_string());
-    format!("{text}; or replace the present volume, and apply its stack again after: {}", steps.join(" && "))
+    RejectionKind::TakenVolumeName.advise_as(
+        state.level(),
+        [&["volume", "undelete", id.as_str(), "--as", free.as_str()], &["volume", "rm", name]],
+        |[beside, remove]| {
+            Rejection::Conflict(format!(
+                "there is already a volume {name}: choose another name with --as: {beside}; to replace the \
+                 present volume, take its stack down, run: {remove}, and undelete {id} before the next apply"
+            ))
+        },
+    )
 }
 
 fn check_node_can_return(

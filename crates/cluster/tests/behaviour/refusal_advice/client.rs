@@ -93,6 +93,9 @@ fn translate(world: &World, arguments: &[&str]) -> Command {
             Command::CreateVolume { name: name.to_owned(), spec: VolumeSpec::default(), node: None }
         }
         ["volume", "rm", name] => Command::RemoveVolume { name: name.to_owned(), force: false },
+        ["volume", "undelete", id, "--as", name] => {
+            Command::UndeleteVolume { id: u64::from_str_radix(id, 16).unwrap(), name: name.to_owned() }
+        }
         ["volume", "move", name, "--to", node] => {
             Command::MoveVolume { name: name.to_owned(), to: find_node(world, node) }
         }

@@ -293,3 +293,11 @@ pub(super) fn remove_arbiter(world: &mut World) -> Case {
     world.lose_node(arbiter);
     Case::prepared(Command::RemoveNode { node: arbiter, force: false })
 }
+
+pub(super) fn undelete_beside_namesake(world: &mut World) -> Case {
+    Case::replaced(crate::deleted_volumes::take_name_of_deleted_volume(world))
+}
+
+pub(super) fn undelete_in_place_of_namesake(world: &mut World) -> Case {
+    Case::prepared(crate::deleted_volumes::take_name_of_deleted_volume(world))
+}
