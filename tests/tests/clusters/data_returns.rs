@@ -54,7 +54,7 @@ fn ext4_returns_with_little_space_and_shared_files() {
 fn with_full_disk(wiki: &Wiki, act: impl FnOnce()) {
     let filler = fill_disk(Path::new(&wiki.cluster.path("a1/volumes")));
     act();
-    fs::remove_file(filler).unwrap();
+    fs::remove_file(filler).expect("remove a file");
 }
 
 /// Without a repository, the point has the deleted letter, but not the film that was rewritten in place. A
@@ -70,7 +70,11 @@ fn check_rewritten_file(wiki: &Wiki) {
     );
 
     let film = wiki.cluster.path("a1/volumes/wiki_uploads/_data/film");
-    fs::File::options().write(true).open(film).unwrap().write_all_at(b"1", 0).unwrap();
+    fs::File::options()
+        .write(true)
+        .open(film)
+        .and_then(|file| file.write_all_at(b"1", 0))
+        .expect("write the film");
     wiki.cluster.run_line(RETURN);
     // The failed versions go on crashing until the return stops them.
     wiki.ledger.lock().starts.retain(|start| !["4 on 22-", "4 on 21-", "2 on 21-"].contains(&start.as_str()));

@@ -6,7 +6,6 @@ use super::{
 };
 use nix::sys::signal::Signal;
 use std::{
-    fs,
     path::Path,
     thread::sleep,
     time::{Duration, Instant},
@@ -78,7 +77,7 @@ fn follow_steps(wiki: &mut Wiki, line: &str, steps: &[&str], act: impl Fn(&mut C
             assert!(
                 may_come && !client.has_exited(),
                 "{expected} does not follow {last}: {release}\n{}",
-                fs::read_to_string(&log).unwrap()
+                client.output()
             );
         }
         eprintln!("{line}: {expected} after {:?}", start.elapsed());

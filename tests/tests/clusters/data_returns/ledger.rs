@@ -63,15 +63,15 @@ impl Ledger {
     pub fn start(cluster: &Cluster, entries: &[Entry]) -> Self {
         let record = Arc::new(Mutex::new(Record::default()));
         let bound = cluster.client_host().spawn(async { TcpListener::bind("10.88.0.2:9000") });
-        let listener = bound.join().unwrap().expect("listen for reports");
+        let listener = bound.join().expect("the thread has ended").expect("listen for reports");
         let shared = Arc::downgrade(&record);
         thread::spawn(move || {
             for stream in listener.incoming().flatten() {
                 let Some(record) = shared.upgrade() else { return };
                 let mut line = String::new();
-                stream.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+                stream.set_read_timeout(Some(Duration::from_secs(10))).expect("set a timeout");
                 if BufReader::new(&stream).read_line(&mut line).is_ok() && line.ends_with('\n') {
-                    let mut record = record.lock().unwrap();
+                    let mut record = record.lock().expect("no thread has panicked");
                     if !record.confirm(&line) && line.contains(" on ") {
                         record.starts.push(line.trim().to_owned());
                     }
@@ -91,7 +91,7 @@ impl Ledger {
                 for number in 1..u64::MAX {
                     let answer = add_row(address, &format!("{name}-{number}")).unwrap_or_default();
                     let Some(record) = shared.upgrade() else { return };
-                    record.lock().unwrap().confirm(&answer);
+                    record.lock().expect("no thread has panicked").confirm(&answer);
                     thread::sleep(Duration::from_millis(200));
                 }
             }));
@@ -100,7 +100,7 @@ impl Ledger {
     }
 
     pub fn lock(&self) -> MutexGuard<'_, Record> {
-        self.record.lock().unwrap()
+        self.record.lock().expect("no thread has panicked")
     }
 
     /// Waits until each writer has another row in the data with this schema.
