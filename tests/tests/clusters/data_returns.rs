@@ -1,8 +1,6 @@
 //! Clients write numbered rows through updates and returns. No confirmed row may be lost, a return sets aside
 //! exactly the later ones, and no version starts on the data of another.
 
-#![allow(clippy::unwrap_used, reason = "this is a test; clippy only sees that of test functions")]
-
 mod kills;
 mod ledger;
 mod wiki;

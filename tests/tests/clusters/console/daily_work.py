@@ -258,7 +258,9 @@ def stop_and_remove(console):
     console.shows("#facts", "no service")
     console.shows("#snapshots", "before-restore")
     destroy(console, "Delete", "site_data")
-    expect(page.locator("#list")).not_to_contain_text("site_data")
+    rows = page.locator("#list tr", has_text="site_data")
+    expect(rows).to_have_count(1)
+    expect(rows).to_contain_text("Undelete")
 
 
 def stop_project(console):
