@@ -106,7 +106,7 @@ fn render_backups(volumes: &[Volume], rights: &Rights, filter: &str) -> Markup {
     let table = Table {
         name: "backups",
         columns: &[Main("Volume"), Main("Last backup"), Main("Next backup"), Extra("Schedule"), Actions],
-        empty: "No volume has backups. Written volumes get nightly ones once the cluster has a repository.",
+        empty: "No volume has backups. Written volumes are saved each night once the cluster has a repository.",
         command: "wharf volume ls",
     };
     table.render_matching(filter, volumes, |found| {
