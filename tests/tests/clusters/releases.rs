@@ -47,11 +47,17 @@ fn a_failed_release_is_taken_back_as_a_whole() {
 }
 
 /// One change gives the database another image, and lets `web` crash. It comes by `apply`, and as a commit.
+/// Without a restore point, the database cannot return.
 fn check_converted_data(cluster: &Cluster, [first, second]: &[String; 2]) {
     let write = |name: &str, db: &str, web: &str| {
         format!(
             "name: {name}\n{BASE}services:
-  db: {{<<: *base, image: '{db}', command: [sh, -c, 'date >>/data/rows; exec sleep 1h'], volumes: ['data:/data']}}
+  db:
+    <<: *base
+    image: '{db}'
+    command: [sh, -c, 'date >>/data/rows; exec sleep 1h']
+    volumes: ['data:/data']
+    x-wharf-restore-point: false
   web: {{<<: *base, image: '{first}', command: [sh, -c, '{web}'], depends_on: [db]}}
 volumes: {{data: }}
 "
