@@ -1,7 +1,7 @@
 //! Adoptions across an upgrade, and with a client of the other version.
 
 use crate::{
-    programs::{find_previous, start_previous, upgrade_cluster},
+    programs::{find_previous, list_containers, start_previous, upgrade_cluster},
     shop::{read_file, write_file},
 };
 use wharf_tests::{Cluster, Dockerd, Engine, program_directory};
@@ -41,7 +41,10 @@ fn an_upgraded_cluster_gives_an_adopted_container_back_with_its_new_data() {
     let (mut cluster, dockerd) = start();
     adopt(&cluster, &dockerd);
     assert_eq!(read_file(&cluster, "notes/notes", "/data/rows"), "docker");
+    let containers = list_containers(&cluster, &["notes/notes"]);
     upgrade_cluster(&mut cluster);
+    assert_eq!(read_file(&cluster, "notes/notes", "/data/rows"), "docker");
+    assert_eq!(list_containers(&cluster, &["notes/notes"]), containers, "the container was restarted");
     assert!(give_back(&cluster, &dockerd, "wharf").contains("recorded only on a1"));
 }
 

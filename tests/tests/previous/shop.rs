@@ -1,8 +1,9 @@
 //! The stack `shop`, which has data of every kind, and the accounts and backups around it.
 
 use crate::programs::TIMEOUT;
+use serde_json::Value;
 use std::{fs, path::Path};
-use wharf_tests::{Cluster, import_hello, wait_until};
+use wharf_tests::{Cluster, import_hello, wait_for, wait_until};
 
 /// Services whose tasks keep running.
 pub const SERVICES: [&str; 5] = ["shop/web", "shop/caller", "shop/site", "shop/db", "shop/orders"];
@@ -27,9 +28,10 @@ services:
     stop_signal: SIGKILL
     volumes: ['./html:/www:ro']
     x-wharf-route: site.test:80
+    deploy: {update_config: {monitor: 0s}}
   db:
     image: IMAGE
-    volumes: ['data:/data', './data:/project']
+    volumes: ['data:/data', './data:/project', './counter:/counter', 'UPLOADS:/uploads']
     secrets: [password]
     configs: [settings]
   orders:
@@ -49,10 +51,13 @@ configs:
 ";
 
 /// Files that the containers write, with their services. Each contains its own path.
-const WRITTEN: [(&str, &str); 4] = [
+const WRITTEN: [(&str, &str); 7] = [
     ("shop/db", "/data/rows"),
     ("shop/db", "/project/rows"),
+    ("shop/db", "/counter"),
+    ("shop/db", "/uploads/logo"),
     ("shop/db", "/tmp/rows"),
+    ("shop/site", "/cache/page"),
     ("shop/orders", "/data/orders"),
 ];
 /// Files that the project brings, with their services and contents.
@@ -65,12 +70,16 @@ const BROUGHT: [(&str, &str, &str); 4] = [
 
 /// Data that the owner of the shop keeps outside of the cluster.
 pub struct Shop {
+    /// Image of its web server.
+    pub image: String,
     /// Path of the Compose file.
     pub file: String,
     /// Path of a copy with another schedule of the job. Its plan has a difference and a note.
     pub edited_file: String,
     /// Path of a backup of the cluster.
     pub backup: String,
+    /// Node and name of the former copy of `shop_orders`.
+    pub former_copy: (String, String),
     /// Path of the certificate of the routes' CA.
     authority: String,
     token: String,
@@ -101,8 +110,25 @@ pub fn wait_until_healthy(cluster: &Cluster) {
     wait_until("there is no problem", TIMEOUT, || cluster.run(&["status"]), |output| output.status.success());
 }
 
+/// Returns `shop_orders` to a snapshot, so that only a former copy has the file `lost`. Returns the node and
+/// the name of that copy.
+fn create_former_copy(cluster: &Cluster) -> (String, String) {
+    cluster.run_line("volume snapshot shop_orders --name good");
+    write_file(cluster, "shop/orders", "/data/lost", "lost");
+    let writer = cluster.running_tasks("shop/orders").remove(0).node;
+    cluster.run_line(&format!("volume use shop_orders --node {writer} --snapshot good --force"));
+    cluster.wait_for_exit("exec shop/orders cat /data/lost", 1, &["No such file"]);
+    wait_for("the former copy is listed", TIMEOUT, || {
+        let copies = cluster.read_json(&["get", "volumes", "shop_orders"])[0]["all_copies"].take();
+        let is_former = |copy: &&Value| copy["role"] == "former" && copy["node"] == *writer;
+        let name = copies.as_array()?.iter().find(is_former)?["snapshot"].as_str()?.to_owned();
+        Some((writer.clone(), name))
+    })
+}
+
 impl Shop {
-    /// Applies the stack, writes its data, and saves that in the snapshot `old` and in backups.
+    /// Applies two versions of the stack, writes its data, and saves that in the snapshot `old` and in
+    /// backups.
     pub fn create(cluster: &Cluster) -> Self {
         let image = import_hello(cluster, "1");
         let repository = cluster.path("repository");
@@ -111,21 +137,26 @@ impl Shop {
         cluster.run_line(&format!(
             "backup --repository {repository} --password-file {password} --schedule @yearly"
         ));
-        let stack = STACK.replace("IMAGE", &image);
+        let stack = STACK.replace("IMAGE", &image).replace("UPLOADS", &cluster.path("uploads"));
         let edited = stack.replace("x-wharf-schedule: '@yearly'", "x-wharf-schedule: '@monthly'");
         let files = [
             ("compose.yaml", stack.as_str()),
             ("edited.yaml", &edited),
-            ("site/Dockerfile", &format!("FROM {image}\nRUN echo built >/built\n")),
-            ("html/index.html", "page"),
+            ("site/Dockerfile", &format!("FROM {image}\nRUN echo built >/built\nVOLUME /cache\n")),
+            ("html/index.html", "draft"),
+            ("counter", "0"),
             ("data/seed", "seed"),
             ("password", "open sesame"),
         ];
         let file = write_project(cluster, "shop", &files);
         cluster.run_line(&format!("apply --yes --build -f {file}"));
+        write_project(cluster, "shop", &[("html/index.html", "page")]);
+        cluster.run_line(&format!("apply --yes -f {file}"));
         for (service, path) in WRITTEN {
             write_file(cluster, service, path, path);
         }
+        write_file(cluster, "shop/db", "/proc/1/fd/1", "'opened\\n'");
+        let former_copy = create_former_copy(cluster);
         cluster.run_line("restart shop/report");
         cluster.run_line("volume snapshot shop_data --name old");
         cluster.run_line("volume backup shop_data");
@@ -136,12 +167,21 @@ impl Shop {
         let authority = cluster.write_file("authority.pem", &cluster.run_line("certificate authority"));
         let backup = cluster.path("cluster.bak");
         cluster.run_ok(&["backup", &backup]);
+        cluster.run_line("backup --now");
         let read = || cluster.run_line("volume ls");
         wait_until("the standby has a copy", TIMEOUT, read, |list| list.contains("s old)"));
-        Shop { file, edited_file: cluster.path("shop/edited.yaml"), backup, authority, token }
+        Shop {
+            image,
+            file,
+            edited_file: cluster.path("shop/edited.yaml"),
+            backup,
+            former_copy,
+            authority,
+            token,
+        }
     }
 
-    /// Checks the files in the containers, the route with TLS, and the accounts.
+    /// Checks the files in the containers, the route with TLS, the logs, the image, and the accounts.
     pub fn expect_data(&self, cluster: &Cluster) {
         let written = WRITTEN.map(|(service, path)| (service, path, path));
         for (service, path, text) in written.into_iter().chain(BROUGHT) {
@@ -149,6 +189,9 @@ impl Shop {
         }
         assert_eq!(cluster.wait_for_route(0, "https://site.test/", &["--cacert", &self.authority]), "page");
         assert!(cluster.run_line("logs shop/report").contains("reported"));
+        assert!(cluster.run_line("logs shop/db").contains("opened"));
+        // This reads and verifies each blob in the registry.
+        cluster.run_ok(&["image", "save", &self.image, "-o", &cluster.path("image.tar")]);
         assert!(cluster.run_line("--context ann get services").contains("shop/web"));
         let mut client = cluster.client_command(&["get", "services"]);
         let output = client.env("WHARF_TOKEN", &self.token).output().expect("run the client");

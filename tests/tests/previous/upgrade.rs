@@ -1,10 +1,11 @@
 //! The upgrade of a whole cluster with data, under requests.
 
 use crate::{
+    office::{self, Office},
     output::list_facts,
     programs::{TIMEOUT, find_previous, list_containers, replace_agent, start_previous, upgrade_controllers},
     requests::Requests,
-    shop::{SERVICES, Shop, read_file, wait_until_healthy, write_file},
+    shop::{self, Shop, read_file, wait_until_healthy, write_file},
 };
 use nix::sys::signal::Signal;
 use wharf_tests::{Cluster, program_directory, wait_until};
@@ -16,12 +17,15 @@ fn an_upgrade_keeps_containers_requests_data_and_output() {
     let standby_host = cluster.add_host("standby", 21);
     let mut standby = cluster.start_standby_registry(&standby_host, "standby");
     let shop = Shop::create(&cluster);
+    let office = Office::create(&cluster, &shop.image);
     shop.expect_data(&cluster);
+    office.expect_data(&cluster);
     wait_for_registry_standby(&cluster);
     wait_until_healthy(&cluster);
     let facts = list_facts(&cluster, &shop.edited_file);
-    let containers = list_containers(&cluster, &SERVICES);
-    assert_eq!(containers.len(), 7, "{containers:?}");
+    let services = [&shop::SERVICES[..], &office::SERVICES].concat();
+    let containers = list_containers(&cluster, &services);
+    assert_eq!(containers.len(), 9, "{containers:?}");
     let requests = Requests::start(&cluster);
     let (served, failed) = count_calls(&cluster);
 
@@ -37,11 +41,12 @@ fn an_upgrade_keeps_containers_requests_data_and_output() {
     wait_for_registry_standby(&cluster);
     wait_until_healthy(&cluster);
 
-    assert_eq!(list_containers(&cluster, &SERVICES), containers, "containers were restarted");
+    assert_eq!(list_containers(&cluster, &services), containers, "containers were restarted");
     expect_no_plan(&mut cluster, &shop);
     for client in [find_previous(), program_directory()] {
         cluster.use_programs(client.clone());
         shop.expect_data(&cluster);
+        office.expect_data(&cluster);
         // Some fields, such as the age of a standby's copy, return a moment after a restart.
         let list_missing =
             || Vec::from_iter(facts.difference(&list_facts(&cluster, &shop.edited_file)).cloned());
@@ -55,10 +60,13 @@ fn an_upgrade_keeps_containers_requests_data_and_output() {
     requests.expect_no_failure();
     let calls = count_calls(&cluster);
     assert!(calls.0 > served && calls.1 == failed, "calls by name: {calls:?}, before: ({served}, {failed})");
-    assert_eq!(list_containers(&cluster, &SERVICES), containers, "containers were restarted later");
+    assert_eq!(list_containers(&cluster, &services), containers, "containers were restarted later");
 
     expect_offer_of_backups(&cluster);
+    office.expect_deployment(&cluster);
+    expect_undo(&cluster);
     expect_handover(&cluster);
+    expect_former_copy(&cluster, &shop.former_copy);
     expect_restores(&mut cluster, &shop);
 }
 
@@ -94,6 +102,12 @@ fn expect_no_plan(cluster: &mut Cluster, shop: &Shop) {
     }
 }
 
+/// Checks that a change of the previous programs can be taken back, and that the image's volume stays.
+fn expect_undo(cluster: &Cluster) {
+    cluster.run_line("rollout undo shop/site");
+    assert_eq!(cluster.run_line("exec shop/site cat /www/index.html /cache/page"), "draft/cache/page");
+}
+
 /// Checks that the standby, whose store the previous agent has created, takes over with old and new data.
 fn expect_handover(cluster: &Cluster) {
     write_file(cluster, "shop/orders", "/data/new", "new");
@@ -101,6 +115,12 @@ fn expect_handover(cluster: &Cluster) {
     cluster.run_line(&format!("volume move shop_orders --to {standby}"));
     assert_eq!(cluster.wait_for_running("shop/orders", 1, TIMEOUT)[0].node, standby);
     assert_eq!(cluster.run_line("exec shop/orders cat /data/orders /data/new"), "/data/ordersnew");
+}
+
+/// Starts a volume from the former copy that the previous agent has kept.
+fn expect_former_copy(cluster: &Cluster, (node, snapshot): &(String, String)) {
+    cluster.run_line(&format!("volume use shop_orders --node {node} --snapshot {snapshot} --force"));
+    cluster.wait_for_output("exec shop/orders cat /data/lost /data/orders", &["lost/data/orders"]);
 }
 
 /// Restores the snapshot and the backups that the previous programs have made.
