@@ -7,3 +7,4 @@ mod level7;
 mod level8;
 mod one_directory;
 mod stored_data;
+mod writer;

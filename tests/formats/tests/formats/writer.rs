@@ -1,0 +1,30 @@
+//! Writes the fixtures of a level with real programs. `fixtures/level9/README.md` says how to run it.
+
+use crate::fixtures::locate;
+use std::{env, fs, path::Path};
+use wharf_tests::{Cluster, Dockerd, Engine, Options, Process, busybox_rootfs, program_directory};
+
+#[test]
+#[ignore = "replaces the fixtures of the programs' level, which must not be released yet"]
+fn write_the_fixtures() {
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::with_real_disk() });
+    let dockerd = Dockerd::start_on_node(&cluster, 0, Engine::Debian13);
+    dockerd.import_ledger("ledger:1", /* more */ None);
+    fs::create_dir(cluster.path("shop")).expect("create a directory");
+    busybox_rootfs(Path::new(&cluster.path("rootfs")));
+
+    let docker = dockerd.client_command("docker");
+    let mut shell = cluster.client_host().command("bash");
+    shell.arg(locate("write.sh")).current_dir(cluster.path("shop"));
+    shell.envs(docker.get_envs().filter_map(|(name, value)| Some((name, value?))));
+    shell.env("DOCKER", docker.get_program());
+    shell.env("PATH", format!("{}:{}", program_directory().display(), env::var("PATH").expect("a path")));
+    shell.env("WHARF_CONFIG_DIR", cluster.path("client")).env("REGISTRY", cluster.registry_address());
+    shell.env("RUN_A1", cluster.agent_dirs(0).0);
+    for (name, process) in [("C1", cluster.controller(0)), ("A1", cluster.agent(0)), ("A2", cluster.agent(1))]
+    {
+        let pid = process.map(Process::pid).expect("the program runs");
+        shell.env(format!("PID_{name}"), pid.to_string());
+    }
+    assert!(shell.status().expect("run the shell").success());
+}
