@@ -33,6 +33,17 @@ services:
     deploy: {update_config: {monitor: 0s}, x-wharf-canary: 30%}
 ";
 
+const REASONS: &str = r"
+services:
+  app:
+    image: $IMAGE
+    volumes: [./saved:/saved, ./saved/part:/part, ./html:/html, './conf:/conf:ro', ./conf/cache:/cache]
+  everywhere: {image: $IMAGE, volumes: [./spool:/spool], deploy: {mode: global}}
+volumes:
+  dir.saved: {x-wharf-backup: false}
+  dir.html: {labels: {copy: 'yes'}}
+";
+
 #[test]
 fn a_relative_path_is_the_directory_itself_on_the_machine_of_a_node() {
     let cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::default() });
@@ -46,6 +57,7 @@ fn a_relative_path_is_the_directory_itself_on_the_machine_of_a_node() {
     check_other_machine(&inbox, &Project::create(&cluster, "checkout", &image));
     let site = Project::create(&cluster, "site", &image);
     check_existing_copy(&site);
+    check_reasons(&Project::create(&cluster, "reasons", &image));
 }
 
 /// Runs the client for a project on the machine of `a2`. Returns its output.
@@ -120,4 +132,25 @@ fn check_existing_copy(site: &Project<'_>) {
     site.apply(&[]);
     let plan = run_on_node(site, &["apply", "--yes"]);
     assert!(plan.contains("Nothing changes.") && !plan.contains("in place"), "{plan}");
+}
+
+/// On a node, each copy has its reason. Settings for backups are none, also with another mount within.
+fn check_reasons(project: &Project<'_>) {
+    project.write("compose.yaml", REASONS);
+    project.write("conf/settings", "1");
+    let plan = run_on_node(project, &["plan"]);
+    assert_contains(&plan, &["./saved is used in place", "./saved/part is used in place"]);
+    for (source, reason) in [
+        ("./html", "volume reasons_dir.html has settings"),
+        ("./conf/cache", "it is within ./conf"),
+        ("./spool", "the global service everywhere needs it"),
+    ] {
+        assert_contains(
+            &plan,
+            &[&format!("{source} is a copy, not the directory on this machine, because {reason}")],
+        );
+    }
+    assert!(!plan.contains("./saved/part is a copy"), "{plan}");
+    let elsewhere = project.cluster.run_ok(&["plan", "-f", &project.file()]);
+    assert!(!elsewhere.contains("not the directory on this machine"), "{elsewhere}");
 }

@@ -23,7 +23,7 @@ use wharf_cluster::{
     directories::{Arrangement, find_inner_path, has_data, list_outer_paths},
     model::{Binding, DirectoryMount},
 };
-use wharf_proto::v1::{self, OfferedMount, PlannedUpload, ProjectLayout, ProjectListing};
+use wharf_proto::v1::{self, OfferedMount, ProjectLayout, ProjectListing};
 
 impl<'a> Staging<'a> {
     /// Decides what happens to a source that contains data. The first matching case applies:
@@ -112,14 +112,7 @@ impl<'a> Staging<'a> {
             format!("Later changes on this machine reach it, except those of {paths}")
         });
         self.staged.remind(&offer.service, format!("{source} is uploaded once, because {cause}"), &later);
-        let upload = PlannedUpload {
-            source: source.clone(),
-            path: bind.path.clone(),
-            volume: volume.clone(),
-            node: String::new(),
-            can_stay: self.can_stay(spec, offer),
-            earlier_path: String::new(),
-        };
+        let upload = self.describe_source(spec, bind, volume);
         let service = self.staged.format_service_name(&offer.service);
         self.staged.uploads.entry(source.clone()).or_insert((service, upload));
         Ok(())

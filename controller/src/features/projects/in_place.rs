@@ -1,8 +1,9 @@
 //! Uses the directory of a writable relative mount, such as `./data`, where it is (*in place*) instead of a
-//! copy. The rule: a directory stays in place if it is first applied on the node that runs its tasks.
-//! `can_stay` decides whether a source is such a directory, and `locate` whether the client is on that node.
+//! copy. The rule: a new directory stays in place if its tasks can use it where it is first applied. A copy
+//! on the machine of a node always has a reason in the plan: `choose_place` finds those of the Compose file,
+//! and `locate` those of the cluster.
 //!
-//! 1. A first plan names the sources that can stay: its uploads, and those of `offer_in_place`.
+//! 1. A first plan names the sources that could stay: its uploads, and those of `offer_in_place`.
 //! 2. The client calls `locate` for each, and writes the resulting node into the *offer* of the mount (its
 //!    description in the request).
 //! 3. `declare_in_place` then declares a volume that mounts the path on that node.
@@ -48,6 +49,16 @@ use wharf_proto::{
 const DEVICE_OPTION: &str = "device";
 /// Longest wait for a node's answer. The path may be on a file server that hangs.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// What a source becomes if the client is on a node.
+enum Place {
+    /// The directory itself.
+    Original,
+    /// A copy, with the reason as a clause for users.
+    Copy(String),
+    /// There is no choice: the source is a file, or the stack already has it.
+    Settled,
+}
 
 /// Returns the name of the node that has a directory of the client, if the stack may use it there. That node
 /// has the client's kernel, and finds the same directory at the path. If several nodes share the kernel, it
@@ -137,16 +148,31 @@ impl<'a> Staging<'a> {
         let is_offered = bind.is_writable
             && !self.project.is_relocated
             && matches!(offer.content(), Content::Files | Content::Missing);
-        if is_own_copy && is_offered && self.can_stay(spec, offer) {
-            let directory = PlannedUpload {
-                source: offer.source.clone(),
-                path: bind.path.clone(),
-                volume: mount.volume.clone(),
-                node: String::new(),
-                can_stay: true,
-                earlier_path: String::new(),
-            };
-            self.staged.copied_directories.insert(offer.source.clone(), directory);
+        if is_own_copy && is_offered {
+            let directory = self.describe_source(spec, bind, &mount.volume);
+            if directory.can_stay || !directory.copy_reason.is_empty() {
+                self.staged.copied_directories.insert(offer.source.clone(), directory);
+            }
+        }
+    }
+
+    /// Returns the entry of a plan for a source whose `volume` is a copy, unless the client is on a node.
+    pub(super) fn describe_source(
+        &self,
+        spec: &v1::StackSpec,
+        bind: &OfferedBind<'a>,
+        volume: &str,
+    ) -> PlannedUpload {
+        let entry = PlannedUpload {
+            source: bind.offer.source.clone(),
+            path: bind.path.clone(),
+            volume: volume.to_owned(),
+            ..PlannedUpload::default()
+        };
+        match self.choose_place(spec, bind.offer) {
+            Place::Original => PlannedUpload { can_stay: true, ..entry },
+            Place::Copy(copy_reason) => PlannedUpload { copy_reason, ..entry },
+            Place::Settled => entry,
         }
     }
 
@@ -156,7 +182,7 @@ impl<'a> Staging<'a> {
         spec: &v1::StackSpec,
         offer: &OfferedMount,
     ) -> Result<Option<NodeId>, Status> {
-        if offer.node.is_empty() || !self.can_stay(spec, offer) {
+        if offer.node.is_empty() || !matches!(self.choose_place(spec, offer), Place::Original) {
             return Ok(None);
         }
         let node =
@@ -208,9 +234,20 @@ impl<'a> Staging<'a> {
         Ok(())
     }
 
-    /// Returns whether a stack gets the real directory of a source, if a node offers it (see `locate`).
-    pub(super) fn can_stay(&self, spec: &v1::StackSpec, offer: &OfferedMount) -> bool {
-        self.is_new_source(&offer.source) && !self.needs_copy(spec, offer)
+    /// Decides whether a stack gets the real directory of a source, if a node offers it (see `locate`).
+    fn choose_place(&self, spec: &v1::StackSpec, offer: &OfferedMount) -> Place {
+        if !self.is_new_source(&offer.source) || self.is_file(offer) || lacks_file(offer) {
+            return Place::Settled;
+        }
+        let mounts = &self.project.mounts;
+        let is_outer = |other: &&OfferedMount| {
+            other.source != offer.source && find_inner_path(&other.source, &offer.source).is_some()
+        };
+        if let Some(outer) = mounts.iter().find(is_outer) {
+            return Place::Copy(format!("it is within {}, which is not used in place", outer.source));
+        }
+        let mut parts = mounts.iter().filter(|other| find_inner_path(&offer.source, &other.source).is_some());
+        parts.find_map(|part| self.find_copy_reason(spec, offer, part)).map_or(Place::Original, Place::Copy)
     }
 
     /// Returns whether a source has no meaning in the stack yet. Another meaning would restart its tasks, or
@@ -223,29 +260,27 @@ impl<'a> Staging<'a> {
             && state.nodes_with_relevant_data(&name).next().is_none()
     }
 
-    /// Returns whether the Compose file asks for something that one directory of one node cannot be.
-    fn needs_copy(&self, spec: &v1::StackSpec, offer: &OfferedMount) -> bool {
-        let state = self.contents.state;
-        let stack = self.contents.stack;
-        let has_settings = |other: &OfferedMount| {
-            let mut settings =
-                spec.volumes.get(&format_volume_name(stack, &other.source)).cloned().unwrap_or_default();
-            if other.source == offer.source && state.level() >= Level::NODE_PATH_BACKUPS {
-                settings.backup = None;
-            }
-            // `directory` is set by the controller, not by the user.
-            v1::VolumeSpec { directory: None, ..settings } != v1::VolumeSpec::default()
-        };
+    /// Returns what the Compose file asks of `part` that one directory of one node cannot give. `part` mounts
+    /// the source of `offer`, or a path within it.
+    fn find_copy_reason(
+        &self,
+        spec: &v1::StackSpec,
+        offer: &OfferedMount,
+        part: &OfferedMount,
+    ) -> Option<String> {
+        let name = format_volume_name(self.contents.stack, &part.source);
+        let mut settings = self.declared_volumes.get(&name).cloned().unwrap_or_default();
+        if part.source == offer.source && self.contents.state.level() >= Level::NODE_PATH_BACKUPS {
+            settings.backup = None;
+        }
+        settings.directory = None;
+        if settings != v1::VolumeSpec::default() {
+            return Some(format!("volume {name} has settings that only a copy can have"));
+        }
         // Existing data is uploaded to one node, so a copy of it would not serve more nodes either.
-        let needs_all_nodes = |other: &OfferedMount| {
-            offer.content() != Content::Data && spec.services.get(&other.service).is_some_and(is_global)
-        };
-        let demands_copy = |other: &OfferedMount| match find_inner_path(&offer.source, &other.source) {
-            Some(_) => has_settings(other) || needs_all_nodes(other),
-            // The source is a part of the other mount, which decides for both.
-            None => find_inner_path(&other.source, &offer.source).is_some(),
-        };
-        self.is_file(offer) || lacks_file(offer) || self.project.mounts.iter().any(demands_copy)
+        let needs_all_nodes =
+            offer.content() != Content::Data && spec.services.get(&part.service).is_some_and(is_global);
+        needs_all_nodes.then(|| format!("the global service {} needs it on each node", part.service))
     }
 
     fn is_file(&self, offer: &OfferedMount) -> bool {
@@ -310,9 +345,9 @@ impl<'a> Staging<'a> {
                 source: source.clone(),
                 path: bind.path.clone(),
                 volume: name.clone(),
-                node: String::new(),
                 can_stay: true,
                 earlier_path: path,
+                ..PlannedUpload::default()
             };
             self.staged.moved_directories.insert(source.clone(), directory);
         }

@@ -79,7 +79,7 @@ pub struct StagedProject {
     reminders: Vec<PlannedNote>,
     /// Existing data that no node has yet, by source. Each has the full name of a service that mounts it.
     pub(super) uploads: BTreeMap<String, (String, PlannedUpload)>,
-    /// Other sources of new volumes that can be used in place, by source.
+    /// Other directories that get a new volume, by source. Each can stay in place, or says why not.
     pub(super) copied_directories: BTreeMap<String, PlannedUpload>,
     /// Sources that are used in place at another path than theirs, by source.
     pub(super) moved_directories: BTreeMap<String, PlannedUpload>,
@@ -343,6 +343,8 @@ pub(super) struct Staging<'a> {
     pub(super) contents: &'a Contents<'a>,
     pub(super) project: &'a v1::Project,
     pub(super) versions: Versions<'a>,
+    /// Volumes as the request declares them. The spec also gets the settings that follow from these.
+    pub(super) declared_volumes: BTreeMap<String, v1::VolumeSpec>,
     /// Paths of the offered files that mounts use. These files become part of the stored project.
     pub(super) mounted: BTreeSet<&'a str>,
     /// Versions of the initial files that services have already, by path. These are the files with which a
@@ -384,6 +386,7 @@ impl<'a> Staging<'a> {
             contents,
             project,
             versions,
+            declared_volumes: BTreeMap::new(),
             mounted: BTreeSet::new(),
             kept: BTreeMap::new(),
             previous,
@@ -394,6 +397,7 @@ impl<'a> Staging<'a> {
     fn add_project(&mut self, spec: &mut v1::StackSpec) -> Result<(), Status> {
         let project = self.project;
         let contents = self.contents;
+        self.declared_volumes.clone_from(&spec.volumes);
         let mut client_listing = project.listing.clone().unwrap_or_default();
         // A relocated project was read from a repository or from the cluster, and has a made-up root.
         let relocated_root = if project.is_relocated {

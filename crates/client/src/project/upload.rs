@@ -243,7 +243,8 @@ pub fn create_directories(spec: &StackSpec, paths: &[String]) -> Result<()> {
 
 impl Client {
     /// Asks the cluster whether a node has a directory of a plan, because this machine is that node. The
-    /// answer is empty if the directory cannot be used in place.
+    /// answer has a node if the directory can be used in place, and an obstacle if it cannot, although this
+    /// machine is a node.
     ///
     /// # Errors
     /// As [`Client::call`].
@@ -252,7 +253,7 @@ impl Client {
         spec: &StackSpec,
         planned: &PlannedUpload,
     ) -> Result<LocateDirectoryResponse> {
-        if planned.can_stay
+        if (planned.can_stay || !planned.copy_reason.is_empty())
             && has_source(spec, &planned.path)
             && let Some(directory) = DirectoryIdentity::read(&planned.path)
         {
@@ -264,7 +265,14 @@ impl Client {
             let response = self.call_service(|transport| async move {
                 ProjectApiClient::new(transport).locate_directory(request.clone()).await
             });
-            return response.await;
+            let response = response.await?;
+            if planned.can_stay || response == LocateDirectoryResponse::default() {
+                return Ok(response);
+            }
+            return Ok(LocateDirectoryResponse {
+                node: String::new(),
+                obstacle: planned.copy_reason.clone(),
+            });
         }
         Ok(LocateDirectoryResponse::default())
     }

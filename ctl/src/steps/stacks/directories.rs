@@ -40,8 +40,8 @@ pub(crate) async fn plan_in_place(
 ) -> Result<PlannedStack> {
     let mut planned = client.plan_stack(spec, intent, show_values).await?;
     // Only this machine can tell which node has a directory. Both maps have sources as keys.
-    let mut nodes = BTreeMap::new();
-    let mut obstacles = BTreeMap::new();
+    let mut nodes: BTreeMap<String, String> = BTreeMap::new();
+    let mut obstacles: BTreeMap<String, String> = BTreeMap::new();
     for directory in planned.plan.uploads.iter().chain(&planned.plan.copied_directories) {
         let LocateDirectoryResponse { node, obstacle } = client.locate_directory(spec, directory).await?;
         if !node.is_empty() {
@@ -70,6 +70,8 @@ pub(crate) async fn plan_in_place(
             }
         }
     }
+    // A path within a directory that stays in place is a part of it.
+    obstacles.retain(|source, _| !nodes.keys().any(|outer| find_inner_path(outer, source).is_some()));
     for (source, obstacle) in obstacles {
         let mut offers = spec.project.iter().flat_map(|project| &project.mounts);
         if let Some(offer) = offers.find(|offer| offer.source == source) {
