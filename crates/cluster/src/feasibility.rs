@@ -3,6 +3,7 @@
 
 mod bound_volumes;
 mod csi;
+mod legacy;
 mod local_ports;
 mod locations;
 mod moves;
@@ -10,6 +11,7 @@ mod namespaces;
 mod node_subnets;
 mod preemption;
 mod shared_paths;
+mod steps;
 mod unwritten_copies;
 
 pub(crate) use crate::state::eligibility::check_port_addresses;

@@ -261,7 +261,8 @@ impl State {
         }
         if let Some(request) = envelope.request {
             let stored = outcome.as_ref().copied().map_err(|rejection| rejection.plain().clone());
-            self.responses.record(request, self.now, stored, self.level);
+            self.responses.record(request, self.now, stored);
+            legacy::events::expire_more_responses(self);
         }
         (outcome, events)
     }

@@ -4,7 +4,6 @@
 use super::{Candidate, Reason, check_placement_rules};
 use crate::{
     access::{find_volume_owner, may_author_read},
-    level::Level,
     model::{DataId, Node, Slot, Volume},
     state::State,
 };
@@ -32,7 +31,7 @@ fn find_left_home<'a>(state: &'a State, volume: &Volume, candidate: Candidate<'_
     let path = Path::new(volume.spec.find_node_path()?);
     let is_new = !volume.data.has_home() && volume.find_origin().is_none();
     let Slot::Replica(slot) = candidate.slot else { return None };
-    if !is_new || state.level() < Level::PATH_HOMES {
+    if !is_new {
         return None;
     }
     let service = &state.service(candidate.service)?.name;

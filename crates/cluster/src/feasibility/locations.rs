@@ -13,15 +13,14 @@
 //! it is tied to a node. If it has an *origin*, it mounts an existing directory of that node.
 
 use super::{
-    Candidate, Reason, csi::CsiLocations, namespaces::NamespaceUsers, node_subnets::NodeSubnets,
-    shared_paths::SharedPaths, unwritten_copies::UnwrittenCopies,
+    Candidate, Reason, csi::CsiLocations, legacy, namespaces::NamespaceUsers, node_subnets::NodeSubnets,
+    shared_paths::SharedPaths, steps::Steps, unwritten_copies::UnwrittenCopies,
 };
 use crate::{
     access::check_late_volume,
     backup::advise_restore,
     event::Event,
     ids::NodeId,
-    level::Level,
     model::{
         Binding, Node, PluginScope, Protocol, Slot, Volume,
         expand::{self, TaskContext},
@@ -43,6 +42,7 @@ pub(crate) const MAX_NAMED_NODES: usize = 3;
 #[derive(Clone, Debug)]
 pub struct Locations<'a> {
     pub(crate) state: &'a State,
+    steps: &'static dyn Steps,
     /// Nodes that placements add to each volume.
     added_nodes: BTreeMap<Arc<str>, BTreeSet<NodeId>>,
     /// Nodes that may have volumes which the state does not contain, because they have not reported their
@@ -51,7 +51,7 @@ pub struct Locations<'a> {
     held_stand_ins: OnceCell<Vec<&'a Volume>>,
     node_subnets: NodeSubnets<'a>,
     csi: CsiLocations<'a>,
-    shared_paths: SharedPaths<'a>,
+    pub(super) shared_paths: SharedPaths<'a>,
     /// `None` in the state machine.
     unwritten_copies: Option<UnwrittenCopies<'a>>,
     /// Services that use the namespaces of others.
@@ -64,6 +64,7 @@ impl<'a> Locations<'a> {
     pub fn new(state: &'a State) -> Self {
         Locations {
             state,
+            steps: legacy::select_steps(state),
             added_nodes: BTreeMap::new(),
             unreported: OnceCell::new(),
             held_stand_ins: OnceCell::new(),
@@ -80,6 +81,10 @@ impl<'a> Locations<'a> {
         Locations { unwritten_copies: Some(UnwrittenCopies::new(state)), ..Locations::new(state) }
     }
 
+    pub(super) fn is_for_leader(&self) -> bool {
+        self.unwritten_copies.is_some()
+    }
+
     /// Checks whether the volumes and networks of `candidate` allow it to run on `node`, which has `load`.
     /// The task of a replicated service must run on a node of its volumes, if they have one, and its networks
     /// need a free address there.
@@ -89,16 +94,7 @@ impl<'a> Locations<'a> {
     /// or a network has no free address or cannot be on the node.
     pub fn check(&self, candidate: Candidate<'_>, node: &Node, load: &NodeLoad) -> Result<(), Reason> {
         self.check_volumes(candidate, node)?;
-        if let Some(unreported) = self.state.find_unreported_image_node(candidate, self.list_unreported()) {
-            let name = &unreported.name;
-            return Err(Reason::Volume(format!(
-                "the data of its image's volumes may be on {name}, not connected since the cluster was restored (if the \
-                 node is lost: wharf node rm {name})"
-            )));
-        }
-        self.check_held_paths(candidate)?;
-        self.state.check_directories(candidate, node)?;
-        self.shared_paths.check(candidate, node)?;
+        self.steps.check_paths(self, candidate, node)?;
         if let Some(copies) = &self.unwritten_copies {
             copies.check(candidate, node.id)?;
         }
@@ -110,8 +106,18 @@ impl<'a> Locations<'a> {
             .try_for_each(|name| self.check_volume(&name, candidate, node))
     }
 
+    /// Rejects a task whose slot may have image volumes that a restored state does not know.
+    pub(super) fn check_unreported_image_volumes(&self, candidate: Candidate<'_>) -> Result<(), Reason> {
+        let unreported = self.state.find_unreported_image_node(candidate, self.list_unreported());
+        let Some(Node { name, .. }) = unreported else { return Ok(()) };
+        Err(Reason::Volume(format!(
+            "the data of its image's volumes may be on {name}, not connected since the cluster was restored (if the \
+             node is lost: wharf node rm {name})"
+        )))
+    }
+
     /// Rejects a task whose host path is being copied or restored.
-    fn check_held_paths(&self, candidate: Candidate<'_>) -> Result<(), Reason> {
+    pub(super) fn check_held_paths(&self, candidate: Candidate<'_>) -> Result<(), Reason> {
         let (state, container) = (self.state, &candidate.template.container);
         if container.data_directories().chain(container.list_read_directories()).next().is_none() {
             return Ok(());
@@ -163,7 +169,7 @@ impl<'a> Locations<'a> {
             let to = self.state.node_name(moving.to);
             return Err(Reason::Volume(format!("volume {name} is being moved to {to}")));
         }
-        self.check_silence(volume, candidate, node)?;
+        self.steps.check_shared_storage(self, volume, candidate, node)?;
         if self.state.is_volume_returning(&volume.name) {
             return Err(Reason::Volume(format!("volume {name} is coming back from its deletion")));
         }
@@ -180,8 +186,7 @@ impl<'a> Locations<'a> {
                 command = self.state.format_empty_start(volume, node.id)
             )));
         }
-        // No task starts while a volume is being switched to its standby node.
-        self.state.check_standby_placement(volume, node).map_err(|obstacle| Reason::Volume(obstacle.0))?;
+        self.steps.check_standby(self.state, volume, node).map_err(|obstacle| Reason::Volume(obstacle.0))?;
         if self.csi.includes(volume) {
             return self
                 .csi
@@ -212,11 +217,14 @@ impl<'a> Locations<'a> {
     }
 
     /// Keeps a silent cluster from writing to storage that its original may still use.
-    fn check_silence(&self, volume: &Volume, candidate: Candidate<'_>, node: &Node) -> Result<(), Reason> {
+    pub(super) fn check_silence(
+        &self,
+        volume: &Volume,
+        candidate: Candidate<'_>,
+        node: &Node,
+    ) -> Result<(), Reason> {
         let state = self.state;
-        // A cluster that was restored from an older version places tasks before it has raised its level.
-        let applies = self.unwritten_copies.is_some() || state.level() >= Level::SILENT_SHARED_STORAGE;
-        if !state.is_silent() || !applies || !volume.spec.can_hold_data() {
+        if !state.is_silent() || !volume.spec.can_hold_data() {
             return Ok(());
         }
         let is_shared = volume.is_shared()
@@ -315,9 +323,7 @@ impl<'a> Locations<'a> {
             }
             [owner] if !self.state.is_credible_about_volume(owner, name) => {
                 // A restored state believes each node's copies, so it refuses an empty start beside them.
-                let is_advised = self.state.level() >= Level::CLIENT_UPGRADE_ADVICE;
-                let force =
-                    if is_advised { " --force; upgrade the client if it lacks that option" } else { "" };
+                let force = legacy::advise_force(self.state);
                 Err(Reason::Volume(format!(
                     "only {}, which is not trusted, reports data of volume {name} (to use that data, or to start \
                      empty on another node: wharf volume use {name} --node NODE{force})",
@@ -451,8 +457,6 @@ impl<'a> Locations<'a> {
         // The events are discarded here. The placement itself will create them again.
         match candidate.slot {
             Slot::Replica(_) => drop(self.add_placement(candidate, node)),
-            // `add_placement` records nothing below this level either.
-            Slot::Node(_) if self.state.level() < Level::VOLUMES => {}
             Slot::Node(_) => {
                 self.node_subnets.add_placement(&candidate.template.container, node, &mut Vec::new());
             }
@@ -462,11 +466,12 @@ impl<'a> Locations<'a> {
     /// Records that `candidate` is placed on `node`, and returns the events that this causes for its volumes
     /// and networks.
     pub fn add_placement(&mut self, candidate: Candidate<'_>, node: NodeId) -> Vec<Event> {
+        self.steps.add_placement(self, candidate, node)
+    }
+
+    /// Records the volumes, directories and subnets that a placement claims, and returns their events.
+    pub(super) fn claim(&mut self, candidate: Candidate<'_>, node: NodeId) -> Vec<Event> {
         let mut events = Vec::new();
-        // Below feature level 3, only the agents manage volumes.
-        if self.state.level() < Level::VOLUMES {
-            return events;
-        }
         for name in list_volumes(self.state, candidate, self.state.node(node).map(|node| &**node)) {
             let name = &*name;
             let volume = self.state.volume(name);
@@ -494,13 +499,12 @@ impl<'a> Locations<'a> {
             }
             events.push(Event::VolumePlaced { name: name.into(), node });
             // Without data on the node, the placement is only a reservation, which is undone if the task
-            // never starts. Controllers below feature level 5 do not know reservations.
-            if self.state.level() >= Level::VOLUME_RESERVATIONS && !has_data {
+            // never starts.
+            if !has_data {
                 events.push(Event::VolumeReserved { name: name.into(), node });
             }
         }
         events.extend(self.state.reserve_directories(candidate, node));
-        self.shared_paths.add_placement(candidate, node);
         if let Some(copies) = &mut self.unwritten_copies {
             copies.add_placement(candidate, node);
         }

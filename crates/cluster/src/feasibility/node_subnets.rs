@@ -3,17 +3,16 @@
 //! the new parts are recorded here, because they are not in the state yet.
 //!
 //! Normally, all parts of a network have the same size. An overlay network is *small* if these parts are
-//! smaller than a `/24`. From feature level 7 on, a node gets a *wide* part of a small network if one task of
-//! each service would not fit into a normal part. From level 8 on, all replicas count.
+//! smaller than a `/24`. A node gets a *wide* part of a small network if the replicas of its services would
+//! not fit into a normal part.
 //!
 //! The virtual IPs of services come from a separate range of the network (`service_subnet`). A service can
 //! also have an address outside of that range, and no node then gets the part that contains it.
 
-use super::Reason;
+use super::{Reason, legacy::select_steps};
 use crate::{
     event::Event,
     ids::NodeId,
-    level::Level,
     model::{ContainerSpec, INGRESS_NETWORK, Mode, Network, NetworkDriver, Node, Subnet},
     state::{NodeLoad, State, format_advice},
 };
@@ -35,9 +34,6 @@ pub(crate) struct NodeSubnets<'a> {
     networks: &'a OrdMap<Arc<str>, Arc<Network>>,
     /// Nodes that are not in the state yet, by network.
     new_nodes: BTreeMap<Arc<str>, NewNodes>,
-    /// Number of nodes among which a small network is divided; `None` below feature level 7, where all parts
-    /// have the same size.
-    cluster_size: Option<usize>,
 }
 
 /// New nodes of a network.
@@ -53,8 +49,7 @@ struct NewNodes {
 impl<'a> NodeSubnets<'a> {
     /// Starts with the subnets in `networks`.
     pub(crate) fn new(state: &'a State, networks: &'a OrdMap<Arc<str>, Arc<Network>>) -> Self {
-        let cluster_size = (state.level() >= Level::SMALL_NETWORKS).then_some(state.node_count());
-        NodeSubnets { state, networks, new_nodes: BTreeMap::new(), cluster_size }
+        NodeSubnets { state, networks, new_nodes: BTreeMap::new() }
     }
 
     /// Checks whether `node`, which has `load`, can run another task in each network of `container`.
@@ -152,10 +147,7 @@ impl<'a> NodeSubnets<'a> {
         };
         // A wide part is preferred, if the network needs one. Otherwise, the node gets the next free normal
         // part.
-        let wide_parts = match self.cluster_size {
-            Some(cluster_size) => list_wide_parts(self.state, network, cluster_size),
-            None => Vec::new(),
-        };
+        let wide_parts = select_steps(self.state).list_wide_parts(self.state, network);
         if let Some(subnet) = wide_parts.into_iter().find(|subnet| is_free(*subnet)) {
             new_nodes.nodes.insert(node, subnet);
             return Some(Event::NodeSubnetAssigned { name: name.clone(), node, subnet });
@@ -205,10 +197,7 @@ fn find_small_prefix(network: &Network) -> Option<u8> {
 }
 
 /// Returns the number of tasks that the services of a network may need on one node.
-fn count_needed_addresses(state: &State, network: &Network) -> usize {
-    if state.level() < Level::PARTS_FOR_REPLICAS {
-        return network.services.len();
-    }
+pub(super) fn count_needed_addresses(state: &State, network: &Network) -> usize {
     let modes = network.services.keys().map(|id| state.service(*id).map(|service| service.spec.mode));
     let counts = modes.map(|mode| match mode {
         Some(Mode::Replicated { replicas }) => replicas.max(1) as usize,
@@ -217,12 +206,11 @@ fn count_needed_addresses(state: &State, network: &Network) -> usize {
     counts.sum()
 }
 
-/// Returns the possible wide parts of a small network, the largest first. Returns none unless the tasks of
-/// its services would overflow a normal part. Only sizes are offered at which each of the cluster's nodes can
+/// Returns the possible wide parts of a small network, the largest first. Returns none unless `needed`
+/// addresses would overflow a normal part. Only sizes are offered at which each of the cluster's nodes can
 /// still get a part.
-fn list_wide_parts(state: &State, network: &Network, cluster_size: usize) -> Vec<Subnet> {
-    let is_crowded =
-        |prefix: &u8| count_needed_addresses(state, network) + RESERVED_ADDRESSES > 1_usize << (32 - prefix);
+pub(super) fn list_wide_parts(state: &State, network: &Network, needed: usize) -> Vec<Subnet> {
+    let is_crowded = |prefix: &u8| needed + RESERVED_ADDRESSES > 1_usize << (32 - prefix);
     let Some(normal_prefix) = find_small_prefix(network).filter(is_crowded) else { return Vec::new() };
     let for_services = network.spec.driver.service_subnet(network.subnet);
     let is_for_nodes = |part: &Subnet| {
@@ -232,7 +220,7 @@ fn list_wide_parts(state: &State, network: &Network, cluster_size: usize) -> Vec
     // leave nothing for the nodes that join later.
     let sizes = (network.subnet.prefix() + 2..normal_prefix)
         .map(|prefix| network.subnet.split(prefix).filter(is_for_nodes).collect::<Vec<_>>());
-    sizes.filter(|parts| parts.len() >= cluster_size).flatten().collect()
+    sizes.filter(|parts| parts.len() >= state.node_count()).flatten().collect()
 }
 
 /// Returns the number of node subnets that no node gets, because services have addresses there. Most

@@ -12,8 +12,7 @@
 //!
 //! A path with placeholders is different for each slot, so only the second rule applies to it.
 //!
-//! The first rule exists from feature level 7 on, and the others from level 9. `State::find_split_path` finds
-//! services that already run apart from their data.
+//! `State::find_split_path` finds services that already run apart from their data.
 
 use super::{Candidate, Reason, check_placement_rules};
 use crate::{
@@ -62,22 +61,8 @@ impl<'a> SharedPaths<'a> {
     /// the task only reads, and to written paths for which its slot has no directory yet.
     pub(super) fn check(&self, candidate: Candidate<'_>, node: &Node) -> Result<(), Reason> {
         let state = self.state;
-        let written = self.list_new_keys(candidate).into_iter().map(|key| (key, true));
-        for (key, is_writer) in
-            written.chain(self.list_read_keys(candidate).into_iter().map(|key| (key, false)))
-        {
-            let (is_with_others, elsewhere) = self.use_paths(&key, |paths| {
-                let list = || list_other_services(paths, &key.source, &key.service.service);
-                if list().any(|nodes| nodes.contains_key(&node.id)) {
-                    return (true, None);
-                }
-                let mut directories = list().flat_map(BTreeMap::values);
-                (false, directories.find(|other| could_join(state, candidate, other.node)).cloned())
-            });
-            if let Some(directory) = elsewhere {
-                return Err(state.describe_directory(&directory, node));
-            }
-            if is_with_others || state.level() < Level::PATH_HOMES || self.is_free(&key) {
+        for (key, is_writer) in self.list_keys(candidate) {
+            if self.check_other_services(&key, candidate, node)? || self.is_free(&key) {
                 continue;
             }
             let homes = self.list_own_homes(&key, candidate, is_writer);
@@ -96,12 +81,33 @@ impl<'a> SharedPaths<'a> {
         self.check_placeholders(candidate, node)
     }
 
+    /// Rejects `node` by the first rule of the module comment. Returns whether another service has the path
+    /// there.
+    pub(super) fn check_other_services(
+        &self,
+        key: &DirectoryKey,
+        candidate: Candidate<'_>,
+        node: &Node,
+    ) -> Result<bool, Reason> {
+        self.use_paths(key, |paths| {
+            let list = || list_other_services(paths, &key.source, &key.service.service);
+            if list().any(|nodes| nodes.contains_key(&node.id)) {
+                return Ok(true);
+            }
+            match list()
+                .flat_map(BTreeMap::values)
+                .find(|other| could_join(self.state, candidate, other.node))
+            {
+                Some(directory) => Err(self.state.describe_directory(directory, node)),
+                None => Ok(false),
+            }
+        })
+    }
+
     /// Rejects `node` if the slot has left the data of a path with placeholders on other nodes.
     fn check_placeholders(&self, candidate: Candidate<'_>, node: &Node) -> Result<(), Reason> {
         let state = self.state;
-        if state.level() < Level::PATH_HOMES
-            || !candidate.template.container.data_directories().any(has_placeholder)
-        {
+        if !candidate.template.container.data_directories().any(has_placeholder) {
             return Ok(());
         }
         let mut keys = state.data_directories(candidate);
@@ -174,38 +180,44 @@ impl<'a> SharedPaths<'a> {
 
     /// Returns whether a node has found that a path ties no task to it.
     fn is_free(&self, key: &DirectoryKey) -> bool {
-        self.state.level() >= Level::PATH_HOMES
-            && self.find_kind(&key.service.stack, &key.source) == Some(PathKind::Free)
+        self.find_kind(&key.service.stack, &key.source) == Some(PathKind::Free)
     }
 
-    /// Returns whether a directory draws the other tasks of its stack. Below feature level 9, each one does.
+    /// Returns whether a directory draws the other tasks of its stack.
     fn is_shared(&self, directory: &SlotDirectory) -> bool {
         let DirectoryKey { service, source, .. } = &directory.key;
         let is_local = || directory.evidence == DirectoryEvidence::Confirmed || !self.is_free(&directory.key);
-        self.state.level() < Level::PATH_HOMES || (self.state.is_writing_path(service, source) && is_local())
+        self.state.is_writing_path(service, source) && is_local()
     }
 
     /// Records that `candidate` is placed on `node`.
     pub(super) fn add_placement(&mut self, candidate: Candidate<'_>, node: NodeId) {
         for key in self.list_new_keys(candidate).into_iter().filter(|key| !self.is_free(key)) {
-            let node_name = self.state.node_name(node).into();
-            let directory =
-                SlotDirectory { key: key.clone(), node, node_name, evidence: DirectoryEvidence::Placed };
-            self.use_paths(&key, |paths| {
-                add_user(paths.entry(key.source.clone()).or_default(), Arc::new(directory));
-            });
+            self.add_directory(&key, node);
         }
     }
 
+    pub(super) fn add_directory(&mut self, key: &DirectoryKey, node: NodeId) {
+        let node_name = self.state.node_name(node).into();
+        let directory =
+            SlotDirectory { key: key.clone(), node, node_name, evidence: DirectoryEvidence::Placed };
+        self.use_paths(key, |paths| {
+            add_user(paths.entry(key.source.clone()).or_default(), Arc::new(directory));
+        });
+    }
+
+    /// Returns the paths that may draw `candidate` to a node, and whether it writes to each.
+    pub(super) fn list_keys(&self, candidate: Candidate<'_>) -> impl Iterator<Item = (DirectoryKey, bool)> {
+        let written = self.list_new_keys(candidate).into_iter().map(|key| (key, true));
+        written.chain(self.list_read_keys(candidate).into_iter().map(|key| (key, false)))
+    }
+
     /// Returns the paths that `candidate` writes, and for which its slot has no directory yet.
-    fn list_new_keys(&self, candidate: Candidate<'_>) -> Vec<DirectoryKey> {
+    pub(super) fn list_new_keys(&self, candidate: Candidate<'_>) -> Vec<DirectoryKey> {
         let state = self.state;
         let has_directories = candidate.template.container.data_directories().next().is_some();
         // Tests activate the planted bug to prove that the simulation detects it.
-        if !has_directories
-            || state.level() < Level::SHARED_PATHS
-            || planted_bugs::is_active(Bug::DirectoriesIgnored)
-        {
+        if !has_directories || planted_bugs::is_active(Bug::DirectoriesIgnored) {
             return Vec::new();
         }
         let mut keys = state.data_directories(candidate);
@@ -217,9 +229,6 @@ impl<'a> SharedPaths<'a> {
     /// single containers (runs) are not constrained by what they read.
     fn list_read_keys(&self, candidate: Candidate<'_>) -> Vec<DirectoryKey> {
         let Slot::Replica(slot) = candidate.slot else { return Vec::new() };
-        if self.state.level() < Level::SHARED_PATHS {
-            return Vec::new();
-        }
         let sources = candidate.template.container.list_read_directories();
         let keys = sources.filter(|source| !has_placeholder(source)).filter_map(|source| {
             let service = self.state.service(candidate.service).filter(|service| !service.is_run())?;
@@ -230,18 +239,22 @@ impl<'a> SharedPaths<'a> {
 
     /// Calls `work` with the directories of the stack of `key`, which are read from the state on first use.
     fn use_paths<T>(&self, key: &DirectoryKey, work: impl FnOnce(&mut StackPaths) -> T) -> T {
-        let mut stacks = self.stacks.borrow_mut();
-        let paths = stacks.entry(key.service.stack.clone()).or_insert_with(|| {
+        let stack = &key.service.stack;
+        self.read_stack(stack, |directory| self.is_shared(directory));
+        work(self.stacks.borrow_mut().entry(stack.clone()).or_default())
+    }
+
+    /// Reads the directories of a stack that `is_shared` selects, unless the stack has been read already.
+    pub(super) fn read_stack(&self, stack: &Arc<str>, is_shared: impl Fn(&SlotDirectory) -> bool) {
+        self.stacks.borrow_mut().entry(stack.clone()).or_insert_with(|| {
             let mut paths = StackPaths::new();
-            let keys = self.state.directories_of_stack(&key.service.stack);
-            for directory in
-                keys.filter_map(|key| self.state.directory(key)).filter(|found| self.is_shared(found))
+            let keys = self.state.directories_of_stack(stack);
+            for directory in keys.filter_map(|key| self.state.directory(key)).filter(|found| is_shared(found))
             {
                 add_user(paths.entry(directory.key.source.clone()).or_default(), directory.clone());
             }
             paths
         });
-        work(paths)
     }
 }
 

@@ -154,9 +154,6 @@ impl State {
     /// Returns the events that assign the directories of `candidate` to the node that it is placed on. They
     /// are released if the task does not start.
     pub(crate) fn reserve_directories(&self, candidate: Candidate<'_>, node: NodeId) -> Vec<Event> {
-        if self.level() < Level::NODE_DIRECTORIES {
-            return Vec::new();
-        }
         let evidence = DirectoryEvidence::Placed;
         let new =
             self.data_directories(candidate).into_iter().filter(|key| !self.directories.contains_key(key));

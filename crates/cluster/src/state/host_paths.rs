@@ -4,7 +4,6 @@
 use super::{Candidate, State};
 use crate::{
     ids::NodeId,
-    level::Level,
     model::{
         ContainerSpec, DataId, DesiredState, DirectoryEvidence, DirectoryKey, NodeState, Service,
         ServiceName, Slot, SlotDirectory, Task, TaskState,
@@ -53,7 +52,7 @@ impl State {
     /// Makes the record of a path say whether slots use it on `node`. A path with placeholders has a record
     /// for each of its values, which only gets writers.
     pub(super) fn update_path_home(&mut self, key: &DirectoryKey, node: NodeId) {
-        if self.level() < Level::PATH_HOMES || has_placeholder(&key.source) || !key.source.starts_with('/') {
+        if has_placeholder(&key.source) || !key.source.starts_with('/') {
             return;
         }
         let path = key.normalize_source();

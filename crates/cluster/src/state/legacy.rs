@@ -7,5 +7,8 @@ pub(super) mod events;
 pub(crate) mod joint_rollback;
 mod level1_snapshot;
 pub(super) mod recovery;
+mod services;
 mod slot_claims;
+mod tasks;
+mod volumes;
 pub(super) mod wording;

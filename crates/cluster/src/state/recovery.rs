@@ -4,7 +4,6 @@
 use super::{State, history::Content};
 use crate::{
     ids::{ControllerId, Timestamp},
-    level::Level,
     model::{Controller, NodeState},
 };
 use std::sync::Arc;
@@ -45,6 +44,7 @@ impl State {
         let before = self.clone();
         self.now = self.now.max(at);
         self.skip_ids(at);
+        let first_new_id = self.next_id;
         self.await_volume_reports(/* is_restore */ survivor.is_none());
         super::volumes::copies::expect_present_data(self);
         // Replicated volumes and registries may have failed over since this state was written, so what it
@@ -85,19 +85,14 @@ impl State {
         self.history.push(self.now, Content::new("cluster", cluster, action, message));
         let id = controller.id;
         self.controllers = [(id, controller)].into_iter().collect();
-        super::legacy::recovery::undo_newer_steps(self, &before);
+        super::legacy::recovery::undo_newer_steps(self, &before, first_new_id);
         Some(id)
     }
 
     /// Marks the nodes that have to report their volumes, because some may have been created or moved after
     /// this state was written. A backup can be so old that the nodes which were down in it count, too.
     fn await_volume_reports(&mut self, is_restore: bool) {
-        // Below this level, nodes do not report volumes.
-        if self.level < Level::VOLUME_REPORTS {
-            return;
-        }
-        let awaits_all = is_restore && self.level >= Level::VOLUME_COPIES;
-        let expected = self.nodes.values().filter(|node| awaits_all || node.status.state != NodeState::Down);
+        let expected = self.nodes.values().filter(|node| is_restore || node.status.state != NodeState::Down);
         let expected: Vec<_> = expected.map(|node| node.id).collect();
         for id in expected {
             if let Some(node) = self.nodes.get_mut(&id) {

@@ -10,7 +10,6 @@ use crate::{
     command::ProgressReport,
     event::Event,
     ids::Timestamp,
-    level::Level,
     model::{
         Acceptance, Progress, Release, ReleaseOrigin, ReleaseOutcome, RestorePoint, Service, ServiceChange,
         ServiceName, ServiceSpec, Stack, Task,
@@ -133,16 +132,11 @@ fn begin(state: &mut State, name: &Arc<str>, release: &Release) {
     let mut release = release.clone();
     settle(&mut release, state.now);
     releases.push(Arc::new(release));
-    // An open release can only be rolled back while it is listed, and is not the oldest. Clients of Docker's
-    // API open one for each service.
-    let is_open = |release: &Release| release.outcome == ReleaseOutcome::Open;
+    // Clients of Docker's API open a release for each service.
     let open = releases.iter().filter(|release| is_open(release)).count();
     let limit = MAX_RELEASES + state.services_of(name).take(open).count();
     while releases.len() > limit
-        || (releases.len() > KEPT_RELEASES
-            && !releases.iter().take(2).any(|oldest| is_open(oldest))
-            && releases.iter().skip(1).any(|later| later.outcome == ReleaseOutcome::Good)
-            && !is_needed_by_point(&releases)
+        || (is_oldest_dispensable(&releases)
             && !releases.first().is_some_and(|oldest| has_needed_baseline(state, stack, oldest)))
     {
         releases.remove(0);
@@ -150,6 +144,19 @@ fn begin(state: &mut State, name: &Arc<str>, release: &Release) {
     if let Some(stack) = get_mut(&mut state.stacks, name) {
         stack.releases = releases;
     }
+}
+
+fn is_open(release: &Release) -> bool {
+    release.outcome == ReleaseOutcome::Open
+}
+
+/// Returns whether the later releases can do without the oldest one. An open release can only be rolled back
+/// while it is listed, and is not the oldest.
+pub(super) fn is_oldest_dispensable(releases: &[Arc<Release>]) -> bool {
+    releases.len() > KEPT_RELEASES
+        && !releases.iter().take(2).any(|oldest| is_open(oldest))
+        && releases.iter().skip(1).any(|later| later.outcome == ReleaseOutcome::Good)
+        && !is_needed_by_point(releases)
 }
 
 /// Returns whether a restore point needs the oldest release, to return to it or to be deleted.
@@ -167,7 +174,7 @@ fn has_needed_baseline(state: &State, stack: &Stack, release: &Release) -> bool 
                 state.find_last_changes(service).releases.is_some_and(|all| *all.start() == release.number)
             })
     };
-    state.level >= Level::RELEASE_BASELINES && release.services.keys().any(is_needed)
+    release.services.keys().any(is_needed)
 }
 
 /// Ends the judging of the services of `earlier` whose tasks `next` replaces.

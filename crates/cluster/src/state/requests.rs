@@ -6,7 +6,6 @@ use crate::{
     command::Command,
     event::Event,
     ids::{ControllerId, NodeId, RequestId, ServiceId, Timestamp},
-    level::Level,
 };
 use imbl::{OrdMap, Vector};
 use serde::{Deserialize, Serialize};
@@ -16,8 +15,8 @@ use std::time::Duration;
 const MAX_RESPONSES: usize = 16_384;
 /// Time for which a response is stored: far longer than clients retry.
 const RESPONSE_LIFETIME: Duration = Duration::from_secs(15 * 60);
-/// Number of latest responses that are stored regardless of their age, from feature level 3 on. A leader
-/// whose clock is far ahead makes all responses old at once, while clients may still retry.
+/// Number of latest responses that are stored regardless of their age. A leader whose clock is far ahead
+/// makes all responses old at once, while clients may still retry.
 const ALWAYS_KEPT_RESPONSES: usize = 4_096;
 
 /// Outcome of a command.
@@ -99,11 +98,13 @@ impl StoredResponses {
         }
     }
 
-    /// Stores a response and deletes the oldest ones, by the limits above. `level` is the feature level of
-    /// the cluster.
-    pub(super) fn record(&mut self, request: RequestId, now: Timestamp, outcome: Outcome, level: Level) {
+    /// Stores a response and deletes the oldest ones, by the limits above.
+    pub(super) fn record(&mut self, request: RequestId, now: Timestamp, outcome: Outcome) {
         self.restore(request, now, outcome);
-        let always_kept = if level >= Level::MINIMUM_KEPT_RESPONSES { ALWAYS_KEPT_RESPONSES } else { 0 };
+        self.delete_expired(now, ALWAYS_KEPT_RESPONSES);
+    }
+
+    pub(super) fn delete_expired(&mut self, now: Timestamp, always_kept: usize) {
         while let Some(oldest) = self.order.front() {
             let is_old = || {
                 self.responses.get(oldest).is_none_or(|(at, _)| now.duration_since(*at) > RESPONSE_LIFETIME)

@@ -91,9 +91,6 @@ pub(crate) fn follow_update(
     version: u64,
     rollout: Option<NewRollout>,
 ) {
-    if state.level < Level::ROUTES_OF_VERSIONS {
-        return;
-    }
     let Some(service) = get_mut(&mut state.services, &id) else { return };
     let present = select_route_labels(&service.spec.labels);
     let has_same_labels = present == select_route_labels(&spec.labels);

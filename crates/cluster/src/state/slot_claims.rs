@@ -19,10 +19,10 @@ use std::sync::Arc;
 #[derive(Clone, Copy, Debug)]
 pub struct SlotClaim {
     /// Id of the task; `None` if it has not been created.
-    id: Option<TaskId>,
+    pub(super) id: Option<TaskId>,
     service: ServiceId,
-    slot: Slot,
-    template_version: u64,
+    pub(super) slot: Slot,
+    pub(super) template_version: u64,
     /// Node of the task; `None` if the scheduler has not chosen one yet.
     node: Option<NodeId>,
 }
@@ -64,13 +64,11 @@ impl State {
             return None;
         }
         let service = self.service(claim.service)?;
-        let in_same_slot = self.slot_tasks(claim.service, claim.slot).find(|task| {
-            let is_blocking = self.blocks(service, task, &claim);
-            // Below feature level 4, some controllers may have an older version that applies another rule.
-            is_blocking
-                || (self.level() < Level::EXCLUSIVE_DATA
-                    && self.blocks_below_level_4(service, task, claim.id))
-        });
+        if self.level() < Level::WRITERS_BY_DATA {
+            return self.find_blocking_task_below_level_9(service, &claim);
+        }
+        let in_same_slot =
+            self.slot_tasks(claim.service, claim.slot).find(|task| self.blocks(service, task, &claim));
         in_same_slot.or_else(|| self.find_earlier_writer(service, &claim))
     }
 
@@ -96,19 +94,21 @@ impl State {
         if !service.writes_data(claim.template_version) {
             return None;
         }
-        let may_share = |other: &Service, task: &Task| self.may_share_data(other, task, claim);
-        let find_writer = |removed: &Arc<Service>| {
-            self.tasks_of(removed.id).find(|task| {
-                removed.writes_data(task.template_version) && !task.is_final() && may_share(removed, task)
-            })
-        };
         // As within a slot, the names of the data do not matter here.
-        self.removing_services_named(&service.name).find_map(find_writer).or_else(|| {
-            if self.level() < Level::WRITERS_BY_DATA {
-                return self.list_removed_with_directory(service).find_map(find_writer);
-            }
+        let mut namesakes = self.removing_services_named(&service.name);
+        namesakes.find_map(|removed| self.find_remaining_writer(removed, claim)).or_else(|| {
             let container = &service.templates.get(&claim.template_version)?.spec.container;
+            let may_share = |other: &Service, task: &Task| self.may_share_data(other, task, claim);
             self.find_replaced_writer((service, container), claim.slot, may_share)
+        })
+    }
+
+    /// Returns a task of a `removed` service that may still write to the data of `claim`.
+    pub(super) fn find_remaining_writer(&self, removed: &Service, claim: &SlotClaim) -> Option<&Arc<Task>> {
+        self.tasks_of(removed.id).find(|task| {
+            removed.writes_data(task.template_version)
+                && !task.is_final()
+                && self.may_share_data(removed, task, claim)
         })
     }
 
@@ -120,7 +120,7 @@ impl State {
     }
 
     /// Returns whether `task` prevents the task of `claim`, which has the same slot, from running.
-    fn blocks(&self, service: &Service, task: &Task, claim: &SlotClaim) -> bool {
+    pub(super) fn blocks(&self, service: &Service, task: &Task, claim: &SlotClaim) -> bool {
         // A task with the desired state `Ready` is only prepared, and does not start before that state
         // changes.
         if task.is_final() || claim.id == Some(task.id) || task.desired == DesiredState::Ready {

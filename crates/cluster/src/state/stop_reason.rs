@@ -3,11 +3,8 @@
 //! possible causes in order.
 
 use super::{Candidate, State, check_placement_rules};
-use crate::{
-    level::Level,
-    model::{
-        Availability, DesiredState, NodeState, RolloutState, Service, Slot, StopReason, Task, TaskState,
-    },
+use crate::model::{
+    Availability, DesiredState, NodeState, RolloutState, Service, Slot, StopReason, Task, TaskState,
 };
 
 impl State {
@@ -35,30 +32,33 @@ impl State {
         if node.is_some_and(|node| node.must_release_tasks()) {
             return StopReason::NodeShutDown;
         }
-        // Feature level 6 has added `Withdrawn`, `NodeTroubled` and `RunEnded`. Older controllers could not
-        // read them.
-        let has_sixth_level = self.level() >= Level::MORE_STOP_REASONS;
-        if has_sixth_level && self.is_slot_reclaimed(service, task) {
+        if self.is_slot_reclaimed(service, task) {
             return StopReason::Withdrawn;
         }
-        if let Some(reason) = self.find_change(service, task) {
+        if let Some(reason) = self.find_replacement_reason(service, task) {
             return reason;
-        }
-        if self.is_volume_leaving(task) {
-            return StopReason::VolumeMoved;
-        }
-        if self.is_volume_held(task) {
-            return StopReason::VolumeHeld;
         }
         // A node in trouble cannot start tasks, so those that it has not prepared yet are replaced.
         let has_trouble = node.is_some_and(|node| !node.description.trouble.is_empty());
-        if has_sixth_level && has_trouble && task.status.state < TaskState::Ready {
+        if has_trouble && task.status.state < TaskState::Ready {
             return StopReason::NodeTroubled;
         }
         // The tasks of a job that runs by a schedule or on request end with their run.
-        if has_sixth_level && service.spec.has_runs() {
+        if service.spec.has_runs() {
             return StopReason::RunEnded;
         }
+        self.find_slot_reason(task, desired)
+    }
+
+    /// Returns which change of its service or of its volumes stops a task, if there is one.
+    pub(super) fn find_replacement_reason(&self, service: &Service, task: &Task) -> Option<StopReason> {
+        self.find_change(service, task)
+            .or_else(|| self.is_volume_leaving(task).then_some(StopReason::VolumeMoved))
+            .or_else(|| self.is_volume_held(task).then_some(StopReason::VolumeHeld))
+    }
+
+    /// Returns why a task stops although its service, its node and its volumes give no reason.
+    pub(super) fn find_slot_reason(&self, task: &Task, desired: DesiredState) -> StopReason {
         // Only tasks that need no successor are removed together with their slot.
         if desired == DesiredState::Remove && matches!(task.slot, Slot::Replica(_)) {
             return StopReason::ScaledDown;

@@ -157,7 +157,7 @@ pub(super) fn is_waiting(state: &State, service: &Service) -> bool {
 /// Returns the version to which a new rollout to `to` would be rolled back. That is the service's present
 /// version, or the one before it if the update to the present version was never completed. The earlier
 /// version is not used if it is `to` itself, or a canary that was never promoted.
-pub(in crate::state) fn find_rollback_version(service: &Service, to: u64) -> u64 {
+pub(super) fn find_rollback_version(service: &Service, to: u64) -> u64 {
     match &service.rollout {
         Some(rollout)
             if matches!(rollout.state, RolloutState::Updating | RolloutState::Paused)

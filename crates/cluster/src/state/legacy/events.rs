@@ -3,6 +3,7 @@
 //! The domains know only the newest level. All controllers must have the same state, so this module takes
 //! back what they write into fields that the cluster's level does not have yet.
 
+use super::{services, tasks, volumes};
 use crate::{
     event::Event,
     level::Level,
@@ -11,6 +12,7 @@ use crate::{
         domain::{Domain, change},
         history::Content,
         nodes::describe_trouble,
+        releases::is_oldest_dispensable,
         tasks::events::describe_loss,
     },
 };
@@ -27,16 +29,24 @@ impl Domain for AtLevel {
                 self.0.apply(state, event);
                 migrate(state, level, *to);
             }
-            Event::TaskDesired { id, .. } if level < Level::STOP_REASONS => {
-                let before = state.task(*id).map(|task| (task.stop_reason, task.stopping));
+            Event::TaskCreated { .. } | Event::TaskDesired { .. } if level < Level::SCHEDULED_RUN_STARTS => {
+                tasks::apply(self.0, state, event);
+            }
+            Event::VolumeRecorded { name, .. }
+            | Event::VolumeUnplaced { name, .. }
+            | Event::StandbyChanged { name, .. }
+                if level < Level::VOLUME_COPIES =>
+            {
+                let before = state.volume(name).cloned();
                 self.0.apply(state, event);
-                let Some((stop_reason, stopping)) = before else { return };
-                change(&mut state.tasks, id, |task| {
-                    task.stop_reason = stop_reason;
-                    if level < Level::STOP_TIMES {
-                        task.stopping = stopping;
-                    }
-                });
+                if let Some(before) = before {
+                    volumes::undo_newer_effects(state, event, &before);
+                }
+            }
+            Event::ServiceUpdated { id, spec, template_version, rollout }
+                if level < Level::RELEASE_BASELINES =>
+            {
+                services::update(state, *id, spec, *template_version, *rollout);
             }
             Event::ServiceRemoving { id, .. } if level < Level::STOP_TIMES => {
                 let before = state.service(*id).map(|service| service.updated);
@@ -83,8 +93,25 @@ impl Domain for AtLevel {
 fn clear_newer_fields(state: &mut State, event: &Event) {
     let level = state.level;
     match event {
-        Event::TaskCreated { id, .. } if level < Level::RESTART_COUNTS => {
-            change(&mut state.tasks, id, |task| task.restarts = 0);
+        Event::DirectoryAssigned { .. } | Event::DirectoryReleased { .. } if level < Level::PATH_HOMES => {
+            state.paths.clear();
+        }
+        Event::VolumesReported { node, .. } if level < Level::UNTRUSTED_VOLUME_NAMES => {
+            change(&mut state.nodes, node, |node| node.volumes.held_since_restore = None);
+        }
+        Event::VolumeDeletionRequested { node, .. } if level < Level::VOLUME_COPIES => {
+            change(&mut state.nodes, node, |node| node.volumes.keeps_snapshots.clear());
+        }
+        Event::StandbyPromoted { name, .. } if level < Level::VOLUME_COPIES => {
+            change(&mut state.volumes, name, |volume| volume.standby_history.left_last = None);
+        }
+        // No release stays for the baseline of a service.
+        Event::ReleaseBegan { stack, .. } if level < Level::RELEASE_BASELINES => {
+            change(&mut state.stacks, stack, |stack| {
+                while is_oldest_dispensable(&stack.releases) {
+                    stack.releases.remove(0);
+                }
+            });
         }
         Event::TaskReported { report } if level < Level::RELEASES => {
             change(&mut state.tasks, &report.task, |task| {
@@ -114,6 +141,13 @@ fn clear_newer_fields(state: &mut State, event: &Event) {
             }
         }
         _ => {}
+    }
+}
+
+/// Deletes the old responses that a level without a minimum number of them does not keep.
+pub(in crate::state) fn expire_more_responses(state: &mut State) {
+    if state.level < Level::MINIMUM_KEPT_RESPONSES {
+        state.responses.delete_expired(state.now, /* always_kept */ 0);
     }
 }
 

@@ -3,21 +3,33 @@
 
 use crate::{
     ids::{ServiceId, TaskId},
+    level::Level,
     model::{Order, Service, Slot, Task},
     planted_bugs::{self, Bug},
-    state::State,
+    state::{SlotClaim, State},
 };
 use std::sync::Arc;
 
 impl State {
-    /// Returns the services that are being removed and have a project volume of `service`. Below feature
-    /// level 9, these are the only ones of another name for whose tasks it waits.
-    pub(crate) fn list_removed_with_directory<'a>(
-        &'a self,
+    /// Returns the task that must end before the task of `claim` may run. Of the services with other names,
+    /// it waits only for those that are being removed and have one of its project volumes.
+    pub(in crate::state) fn find_blocking_task_below_level_9(
+        &self,
         service: &Service,
-    ) -> impl Iterator<Item = &'a Arc<Service>> {
-        let removed = service.has_project_volumes().then(|| self.removing_services_in(&service.name.stack));
-        removed.into_iter().flatten().filter(|removed| removed.shares_directory(service))
+        claim: &SlotClaim,
+    ) -> Option<&Arc<Task>> {
+        let in_same_slot = self.slot_tasks(service.id, claim.slot).find(|task| {
+            self.blocks(service, task, claim)
+                || (self.level() < Level::EXCLUSIVE_DATA
+                    && self.blocks_below_level_4(service, task, claim.id))
+        });
+        if in_same_slot.is_some() || !service.writes_data(claim.template_version) {
+            return in_same_slot;
+        }
+        let in_stack = service.has_project_volumes().then(|| self.removing_services_in(&service.name.stack));
+        let sharing = in_stack.into_iter().flatten().filter(|removed| removed.shares_directory(service));
+        let mut removed = self.removing_services_named(&service.name).chain(sharing);
+        removed.find_map(|removed| self.find_remaining_writer(removed, claim))
     }
 
     /// Returns whether a slot has a task that prevents another task from running, by the rule that applies
@@ -36,12 +48,7 @@ impl State {
     /// * the task `except` itself
     /// * tasks that have ended, or whose node is down
     /// * with start-first updates, tasks that have not been told to stop
-    pub(crate) fn blocks_below_level_4(
-        &self,
-        service: &Service,
-        task: &Task,
-        except: Option<TaskId>,
-    ) -> bool {
+    fn blocks_below_level_4(&self, service: &Service, task: &Task, except: Option<TaskId>) -> bool {
         let starts_first = service.active_update_config().order == Order::StartFirst;
         let is_live = !task.is_final() && task.node.is_none_or(|node| !self.is_down(node));
         is_live && except != Some(task.id) && !(starts_first && task.is_wanted())

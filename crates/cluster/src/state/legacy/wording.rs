@@ -15,3 +15,12 @@ pub(crate) fn complete_advice<'a>(level: Level, arguments: &'a [&'a str]) -> &'a
         _ => arguments,
     }
 }
+
+/// Returns what the kernel of a node needs for volumes with a standby.
+pub(crate) fn describe_standby_kernel(level: Level) -> &'static str {
+    if level >= Level::MISSING_PROGRAMS {
+        "a kernel with btrfs and loop devices"
+    } else {
+        "a kernel with btrfs"
+    }
+}

@@ -4,7 +4,6 @@ use super::{failed_task::find_failed_task, find_run_owner};
 use crate::{
     event::{Event, NewRollout},
     ids::{ServiceId, Timestamp},
-    level::Level,
     model::{
         AllowedSources, Author, Baseline, ChangeRecord, Execution, ExecutionState, KEPT_EXECUTIONS,
         KEPT_PARAMETER_RUNS, Rollout, RolloutState, Service, ServiceName, ServiceSpec, Stack,
@@ -42,12 +41,9 @@ impl Domain for Services {
             }
             Event::ServiceCreated { id, name, spec } => create_service(state, *id, name, spec),
             Event::ServiceUpdated { id, spec, template_version, rollout } => {
-                reindex_service(state, *id, spec);
-                let previous = state.services.get(id).and_then(|service| service.rollout.clone());
-                route_labels::follow_update(state, *id, spec, *template_version, *rollout);
-                update_service(state, *id, spec, *template_version, *rollout);
-                super::canaries::update_canary_versions(state, *id, previous.as_ref(), *rollout);
-                state.index_remounts(*id);
+                let Some(service) = state.service(*id) else { return };
+                let from = find_replaced_version(state, service, *template_version, *rollout);
+                apply_update(state, *id, spec, (from, *template_version), *rollout);
             }
             Event::ServiceRenamed { id, name, spec } => {
                 standalone::rename(state, *id, name, spec);
@@ -374,20 +370,34 @@ fn change_schedule(service: &mut Service, spec: &ServiceSpec, now: Timestamp) {
     }
 }
 
-/// Gives a service a new spec, whose tasks should run this template version. `rollout` is `None` if the
-/// version stays the same.
+/// Gives a service a new spec, whose tasks should run the template version `to` instead of `from`. `rollout`
+/// is `None` if the version stays the same.
+pub(in crate::state) fn apply_update(
+    state: &mut State,
+    id: ServiceId,
+    spec: &Arc<ServiceSpec>,
+    (from, to): (u64, u64),
+    rollout: Option<NewRollout>,
+) {
+    reindex_service(state, id, spec);
+    let previous = state.services.get(&id).and_then(|service| service.rollout.clone());
+    route_labels::follow_update(state, id, spec, to, rollout);
+    update_service(state, id, spec, (from, to), rollout);
+    super::canaries::update_canary_versions(state, id, previous.as_ref(), rollout);
+    state.index_remounts(id);
+}
+
 fn update_service(
     state: &mut State,
     id: ServiceId,
     spec: &Arc<ServiceSpec>,
-    template_version: u64,
+    (from, template_version): (u64, u64),
     rollout: Option<NewRollout>,
 ) {
     let now = state.now;
     let versions_in_use: BTreeSet<u64> = state.tasks_of(id).map(|task| task.template_version).collect();
     let Some(before) = state.service(id) else { return };
     let record = change_records::record_update(state, before, template_version, rollout);
-    let from = find_replaced_version(state, before, template_version, rollout);
     let is_rollback = matches!(rollout, Some(NewRollout::Rollback));
     let cause = if is_rollback { find_failed_task(state, before) } else { None };
     let Some(service) = get_mut(&mut state.services, &id) else { return };
@@ -463,9 +473,6 @@ fn prune_templates(service: &mut Service, baseline: Baseline, versions_in_use: &
 /// Returns the version that a new rollout to `to` replaces. That is the service's present version, or its
 /// baseline if one update follows another that was never completed. The release is listed already.
 fn find_replaced_version(state: &State, service: &Service, to: u64, kind: Option<NewRollout>) -> u64 {
-    if state.level < Level::RELEASE_BASELINES {
-        return change_records::find_rollback_version(service, to);
-    }
     if kind == Some(NewRollout::Update)
         && service.has_open_update()
         && let Some(baseline) = state.find_baseline(service).version()

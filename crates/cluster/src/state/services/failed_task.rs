@@ -1,16 +1,12 @@
 //! Finds the task whose log explains a failed update.
 
 use crate::{
-    level::Level,
     model::{RollbackCause, Service, TaskState},
     state::State,
 };
 
 /// Returns the last task that has failed in the last update of a service.
 pub(crate) fn find_failed_task(state: &State, service: &Service) -> Option<RollbackCause> {
-    if state.level() < Level::ROLLBACK_CAUSES {
-        return None;
-    }
     let update = service.rollout.as_ref()?;
     let failed = state.tasks_of(service.id).filter(|task| {
         task.template_version == update.to

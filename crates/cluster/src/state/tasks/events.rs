@@ -6,7 +6,6 @@ use crate::{
     command::TaskReport,
     event::Event,
     ids::{NodeId, ServiceId, TaskId, Timestamp},
-    level::Level,
     model::{
         Connections, ContainerPhase, DesiredState, Slot, StopReason, Task, TaskState, TaskStatus,
         TaskTemplate,
@@ -327,9 +326,7 @@ fn begins_run(state: &State, id: TaskId, service: ServiceId, slot: Slot) -> bool
         // A run of a job with a schedule has all slots. It begins in this slot if none of the slot's tasks is
         // of that run.
         let is_in_progress = run.first_task.is_some() && !run.has_ended();
-        state.level() >= Level::SCHEDULED_RUN_STARTS
-            && is_in_progress
-            && !state.slot_tasks(service, slot).any(|task| run.has_begun_for(task))
+        is_in_progress && !state.slot_tasks(service, slot).any(|task| run.has_begun_for(task))
     })
 }
 
@@ -375,7 +372,12 @@ fn set_desired_state(state: &mut State, id: TaskId, desired: DesiredState) {
 
 /// Returns `Task::restarts` for a task that is created now: the number of consecutive restarts in its slot
 /// with the same template version.
-fn count_restarts(state: &State, service: ServiceId, slot: Slot, template_version: u64) -> u32 {
+pub(in crate::state) fn count_restarts(
+    state: &State,
+    service: ServiceId,
+    slot: Slot,
+    template_version: u64,
+) -> u32 {
     let ended_by_itself = |task: &&Arc<Task>| {
         let ended =
             matches!(task.status.state, TaskState::Complete | TaskState::Failed | TaskState::Rejected);

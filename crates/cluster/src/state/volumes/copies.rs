@@ -408,9 +408,6 @@ impl State {
 /// Marks the volumes that have data in a state which is being recovered. If their nodes report none later,
 /// the data may be on a node that this state does not know.
 pub(crate) fn expect_present_data(state: &mut State) {
-    if state.level() < Level::VOLUME_COPIES {
-        return;
-    }
     let has_data = |volume: &&Arc<Volume>| {
         let mut homes = volume.data.list_homes().filter_map(|id| state.node(id));
         volume.spec.is_directory()
@@ -434,9 +431,6 @@ pub(super) fn confirm_present_data(state: &mut State, node: NodeId, held: &BTree
 /// Records what a node keeps when it deletes its data of a volume. If the volume lives on elsewhere, as after
 /// a move, its snapshots stay. Otherwise a user has removed the volume, and all its copies go.
 pub(super) fn note_deletion(state: &mut State, name: &Arc<str>, id: NodeId) {
-    if state.level() < Level::VOLUME_COPIES {
-        return;
-    }
     let lives_on = state
         .volume(name)
         .is_some_and(|volume| !volume.removing && volume.data.has_home() && !volume.data.is_on(id));

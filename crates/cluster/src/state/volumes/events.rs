@@ -11,7 +11,6 @@
 use crate::{
     event::Event,
     ids::{NodeId, Timestamp},
-    level::Level,
     model::{
         BackupHistory, CsiVolume, DataId, DataRecord, NodeVolumes, NoticeKind, PluginScope, Schedule,
         Service, Volume, VolumeSpec, find_volume_owner,
@@ -269,9 +268,7 @@ impl Domain for Volumes {
 fn unplace_volume(state: &mut State, name: &Arc<str>, node: NodeId) {
     // If the node is the volume's writer, replication ends, and the standby's copies can no longer take over.
     super::standby_events::abandon_copies(state, name, node);
-    // If the node was removed from the cluster, two facts about it are cleared below. Older controllers do
-    // not clear them, and all controllers must compute the same state, so this waits for the feature level.
-    let is_node_gone = state.level() >= Level::REMOVED_NODE_CLEANUP && state.node(node).is_none();
+    let is_node_gone = state.node(node).is_none();
     let Some(volume) = get_mut(&mut state.volumes, name) else { return };
     if is_node_gone {
         // Backups could only fail while the node was lost. That says nothing about backups on the next node.
@@ -287,7 +284,6 @@ fn unplace_volume(state: &mut State, name: &Arc<str>, node: NodeId) {
 /// Creates the record of a volume, or gives the existing volume a new spec.
 fn record_volume(state: &mut State, name: &Arc<str>, stack: &Option<Arc<str>>, spec: &VolumeSpec) {
     let now = state.now;
-    let follows_settings = state.level() >= Level::VOLUME_ADOPTION;
     let has_default_backups = state.find_default_backups().is_some();
     let Some(volume) = get_mut(&mut state.volumes, name) else {
         state.volumes.insert(name.clone(), Arc::new(new_volume(name, stack, spec, now)));
@@ -311,13 +307,9 @@ fn record_volume(state: &mut State, name: &Arc<str>, stack: &Option<Arc<str>>, s
     // `global` is the scope of the old driver's plugin, and says nothing about another driver.
     volume.global &= volume.spec.driver == spec.driver;
     volume.spec = spec.clone();
-    // A volume belongs to the stack whose settings it has. Below feature level 8, its stack changes only in
-    // three cases: it was known only from a node's report, it has backups, whose secrets are in the declaring
-    // stack, or it is a path of that stack's project.
-    let was_only_reported = std::mem::take(&mut volume.found);
-    if follows_settings || was_only_reported || spec.backup.is_some() || spec.directory.is_some() {
-        volume.stack.clone_from(stack);
-    }
+    volume.found = false;
+    // A volume belongs to the stack whose settings it has.
+    volume.stack.clone_from(stack);
 }
 
 fn find_repository(spec: &VolumeSpec) -> Option<&str> {
@@ -346,9 +338,9 @@ pub(in crate::state) fn set_reported_volumes(
     for name in held.into_iter().flat_map(|held| held.iter()) {
         state.volume_holders.insert((name.clone(), id));
     }
-    let is_recorded = state.level() >= Level::UNTRUSTED_VOLUME_NAMES && state.was_restored();
+    let was_restored = state.was_restored();
     if let Some(node) = get_mut(&mut state.nodes, &id) {
-        if is_recorded {
+        if was_restored {
             let volumes = &node.volumes;
             let earlier =
                 held.map(|held| held.iter().filter(|name| volumes.may_predate_restore(name)).cloned());

@@ -3,7 +3,6 @@
 
 use crate::{
     ids::{ServiceId, TaskId},
-    level::Level,
     model::{
         DataId, ImageMount, ImageVolumeScope, Mode, Node, NodeState, Service, ServiceName, Volume,
         find_image_volume_name, parse_slot_volume_path,
@@ -105,7 +104,7 @@ impl State {
         candidate: Candidate<'_>,
         unreported: &[&'a Node],
     ) -> Option<&'a Node> {
-        if self.level() < Level::IMAGE_VOLUME_HEIRS || unreported.is_empty() {
+        if unreported.is_empty() {
             return None;
         }
         let service = self.service(candidate.service)?;

@@ -8,7 +8,6 @@
 use crate::{
     event::Event,
     ids::NodeId,
-    level::Level,
     model::{Failover, LeftData, StandbyPhase, find_volume_owner, format_kept_snapshot_name},
     state::{
         ReconcileQueue, State,
@@ -24,31 +23,20 @@ const MAX_FAILOVERS: usize = 10;
 /// Removes a volume from its unit if `node`, which the volume is leaving, is its writer. The standby then
 /// keeps its copy as a former one.
 pub(super) fn abandon_copies(state: &mut State, name: &Arc<str>, node: NodeId) {
-    let next_epoch = state.next_id;
-    let lists_epochs = state.level() < Level::VOLUME_COPIES;
     domain::change(&mut state.volumes, name, |volume| {
         let ended_record = volume.standby.take_if(|record| record.order.writer == node);
         let history = &mut volume.standby_history;
-        if !lists_epochs && !history.failovers.is_empty() {
+        if !history.failovers.is_empty() {
             let snapshot = ended_record.as_ref().map(|record| format_kept_snapshot_name(record.order.epoch));
             history.left_last = Some(Arc::new(LeftData { node, snapshot: snapshot.unwrap_or_default() }));
         }
-        if ended_record.is_some() || history.expects_data {
-            if lists_epochs {
-                history.abandoned_epochs = 0..next_epoch;
-            }
-            if let Some(standby) = ended_record.and_then(|record| record.order.standby) {
-                history.former_nodes.insert(standby);
-            }
-        }
+        history.former_nodes.extend(ended_record.and_then(|record| record.order.standby));
     });
 }
 
 /// Ends all units of a *recovered* state, such as one from a backup, whose roles may be out of date. The
 /// reports of the nodes show where the volumes are, and the leader then resumes or replaces the units.
 pub(crate) fn forget_units(state: &mut State) {
-    let next_epoch = state.next_id;
-    let can_resume = state.level() >= Level::VOLUME_COPIES;
     let in_units = state
         .volumes()
         .filter_map(|volume| Some((volume.name.clone(), volume.standby.as_ref()?.order.clone())));
@@ -57,15 +45,7 @@ pub(crate) fn forget_units(state: &mut State) {
             volume.standby = None;
             volume.standby_history.expects_data = true;
             volume.standby_history.former_nodes.extend(order.standby);
-            if can_resume {
-                volume.standby_history.ended_order = Some(Arc::new(order.clone()));
-                return;
-            }
-            let epochs = &mut volume.standby_history.abandoned_epochs;
-            // The state knows nothing about the epochs after its last one, so these are abandoned. A range of
-            // abandoned epochs that exists already is extended.
-            let first = if epochs.end == 0 { order.epoch.saturating_add(1) } else { epochs.start };
-            *epochs = first..next_epoch;
+            volume.standby_history.ended_order = Some(Arc::new(order.clone()));
         });
         // These nodes may have swapped their roles since, so their reports are needed even if they were down.
         for id in order.standby.into_iter().chain([order.writer]) {
@@ -86,12 +66,11 @@ impl Domain for Standbys {
                 if let Some(standby) = standby {
                     advance_next_id(state, standby.order.version);
                 }
-                let records_copies = state.level() >= Level::VOLUME_COPIES;
                 let next = standby.as_ref().and_then(|record| record.order.standby);
                 domain::change(&mut state.volumes, name, |volume| {
                     // A replaced standby keeps its copy.
                     let previous = volume.standby.as_ref().and_then(|record| record.order.standby);
-                    if records_copies && previous != next {
+                    if previous != next {
                         volume.standby_history.former_nodes.extend(previous);
                     }
                     volume.standby.clone_from(standby);
@@ -100,14 +79,12 @@ impl Domain for Standbys {
                 });
             }
             Event::StandbyPromoted { name, from, failover } => {
-                let records_copies = state.level() >= Level::VOLUME_COPIES;
                 domain::change(&mut state.volumes, name, |volume| {
                     volume.standby_history.former_nodes.insert(*from);
                     // A handover leaves no data behind.
-                    volume.standby_history.left_last =
-                        failover.as_ref().filter(|_| records_copies).map(|failover| {
-                            Arc::new(LeftData { node: *from, snapshot: failover.snapshot.clone() })
-                        });
+                    volume.standby_history.left_last = failover.as_ref().map(|failover| {
+                        Arc::new(LeftData { node: *from, snapshot: failover.snapshot.clone() })
+                    });
                     let failovers = &mut volume.standby_history.failovers;
                     // A handover has no `failover`.
                     if let Some(failover) = failover {

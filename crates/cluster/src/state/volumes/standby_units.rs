@@ -17,7 +17,10 @@ use crate::{
         Availability, CopyRole, DirectoryEvidence, Node, NodeState, Service, Slot, Standby, StandbyChange,
         StandbyPhase, StandbyStep, TRUST_LABEL, Volume, VolumeCopy, expand::has_placeholder,
     },
-    state::{Candidate, Rejection, RejectionKind, State, check_placement_rules},
+    state::{
+        Candidate, Rejection, RejectionKind, State, check_placement_rules,
+        legacy::wording::describe_standby_kernel,
+    },
 };
 use std::collections::BTreeMap;
 
@@ -35,11 +38,10 @@ fn check_standby_support(node: &Node, level: Level) -> Result<(), Obstacle> {
     if node.description.keeps_standbys {
         return Ok(());
     }
-    // The text can become part of an event, which older levels must replay unchanged.
-    let loop_devices = if level < Level::MISSING_PROGRAMS { "" } else { " and loop devices" };
     Err(Obstacle(format!(
-        "{} cannot keep volumes with a standby (it needs btrfs-progs, a kernel with btrfs{loop_devices}, and a current agent as root)",
-        node.name
+        "{} cannot keep volumes with a standby (it needs btrfs-progs, {}, and a current agent as root)",
+        node.name,
+        describe_standby_kernel(level)
     )))
 }
 
@@ -48,6 +50,18 @@ fn describe_old_agent(volume: &Volume, node: &Node) -> Obstacle {
         "the agent of {} is too old for the standby of volume {} (wharf upgrade)",
         node.name, volume.name
     ))
+}
+
+/// Rejects a downgraded agent, which would start a task without a lease, or on an empty directory.
+pub(crate) fn check_lease_support(volume: &Volume, node: &Node) -> Result<(), Obstacle> {
+    // A recovered state has no units, but the data of their nodes is still in the stores.
+    let ended = volume.find_ended_order();
+    let may_have_store = volume.standby.as_ref().is_some_and(|record| record.order.writer == node.id)
+        || ended.is_some_and(|order| order.writer == node.id || order.standby == Some(node.id));
+    if may_have_store && node.description.ignores_leases() {
+        return Err(describe_old_agent(volume, node));
+    }
+    Ok(())
 }
 
 impl Unit<'_> {
@@ -353,12 +367,8 @@ impl State {
         Some(first_obstacle.unwrap_or_else(|| Obstacle("the cluster has no other node".to_owned())))
     }
 
-    /// Checks whether the replication of a volume allows a new task on `node`:
-    ///
-    /// * No task starts during a handover or a failover.
-    /// * A downgraded agent would start the task without a lease, or on an empty directory.
-    /// * The first task of a new volume decides its writer, so it needs a node that supports standbys.
-    pub(crate) fn check_standby_placement(&self, volume: &Volume, node: &Node) -> Result<(), Obstacle> {
+    /// Rejects a new task during a handover or a failover of its volume.
+    pub(crate) fn check_steady(&self, volume: &Volume) -> Result<(), Obstacle> {
         if let Some(order) = volume.standby.as_ref().map(|record| &record.order)
             && order.phase != StandbyPhase::Steady
             && let Some(standby) = order.standby
@@ -367,13 +377,11 @@ impl State {
             let standby = self.node_name(standby);
             return Err(Obstacle(format!("volume {name} is changing to its standby {standby}")));
         }
-        // A recovered state has no units, but the data of their nodes is still in the stores.
-        let ended = volume.find_ended_order();
-        let may_have_store = volume.standby.as_ref().is_some_and(|record| record.order.writer == node.id)
-            || ended.is_some_and(|order| order.writer == node.id || order.standby == Some(node.id));
-        if self.level() >= Level::LEASED_PLACEMENTS && may_have_store && node.description.ignores_leases() {
-            return Err(describe_old_agent(volume, node));
-        }
+        Ok(())
+    }
+
+    /// Rejects a node without support for standbys for the first task of a volume, which decides its writer.
+    pub(crate) fn check_first_writer(&self, volume: &Volume, node: &Node) -> Result<(), Obstacle> {
         let needs_first_writer = volume.spec.standby.is_some()
             && !volume.data.has_home()
             && self.nodes_with_volume_data(&volume.name).next().is_none();
