@@ -19,12 +19,6 @@ pub(super) fn select_steps(state: &State) -> &'static dyn Steps {
     if state.level() < Level::PATH_HOMES { &BelowLevel9 } else { &Newest }
 }
 
-/// Returns the end of the advice to start a volume empty. The state stores refusals, for retries.
-pub(super) fn advise_force(state: &State) -> &'static str {
-    let is_advised = state.level() >= Level::CLIENT_UPGRADE_ADVICE;
-    if is_advised { " --force; upgrade the client if it lacks that option" } else { "" }
-}
-
 #[derive(Debug)]
 struct BelowLevel9;
 

@@ -26,7 +26,7 @@ use crate::{
         expand::{self, TaskContext},
     },
     planted_bugs::{self, Bug},
-    state::{ACTIVATE_COMMAND, NodeLoad, State, describe_shared_writer, host_paths::PathKind},
+    state::{ACTIVATE_COMMAND, NodeLoad, State, advise_force, describe_shared_writer, host_paths::PathKind},
 };
 use std::{
     borrow::Cow,
@@ -323,7 +323,7 @@ impl<'a> Locations<'a> {
             }
             [owner] if !self.state.is_credible_about_volume(owner, name) => {
                 // A restored state believes each node's copies, so it refuses an empty start beside them.
-                let force = legacy::advise_force(self.state);
+                let force = advise_force(self.state.level());
                 Err(Reason::Volume(format!(
                     "only {}, which is not trusted, reports data of volume {name} (to use that data, or to start \
                      empty on another node: wharf volume use {name} --node NODE{force})",

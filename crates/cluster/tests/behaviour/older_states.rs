@@ -1,4 +1,4 @@
-//! What events and recoveries leave in the state at older feature levels. All controllers must store the same.
+//! What events and recoveries leave in the state at older feature levels.
 
 use crate::{
     standbys::{DATA, LOGS, create_stack, find_third_node, lead, read_record},

@@ -1,4 +1,4 @@
-//! Commands in the refusals of older feature levels. The state stores refusals, for retries.
+//! Texts in the refusals of older feature levels. The state stores refusals, for retries.
 
 use crate::level::Level;
 use wharf_units::CommandLine;
@@ -23,4 +23,10 @@ pub(crate) fn describe_standby_kernel(level: Level) -> &'static str {
     } else {
         "a kernel with btrfs"
     }
+}
+
+/// Returns the end of the command that starts a volume empty beside the data of an untrusted node.
+pub(crate) fn advise_force(level: Level) -> &'static str {
+    let is_advised = level >= Level::CLIENT_UPGRADE_ADVICE;
+    if is_advised { " --force; upgrade the client if it lacks that option" } else { "" }
 }
