@@ -61,6 +61,8 @@ pub(crate) struct Adoptions {
     copies: Arc<Copies>,
     /// Held during each step that changes a record or a copy, so that a repeated request waits for the first.
     step: Mutex<()>,
+    /// Held while placeholders are created again or removed, so that none outlives its adoption.
+    placeholders: Mutex<()>,
     /// Each stop that is under way holds a receiver.
     stops: tokio::sync::watch::Sender<()>,
     /// A clause on each container of Docker that runs with adopted data.
@@ -74,6 +76,7 @@ impl Adoptions {
             records: Records::load(data_dir.join(DIRECTORY)),
             copies: Arc::new(Copies::new(worker.clone())),
             step: Mutex::new(()),
+            placeholders: Mutex::new(()),
             stops: tokio::sync::watch::channel(()).0,
             guests: parking_lot::Mutex::default(),
             worker,

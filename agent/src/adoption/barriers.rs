@@ -4,20 +4,30 @@
 //! * It gets the name under which Compose would create its replacement, so `up` with a new image fails.
 //! * A placeholder takes its name. Compose does not know that one, so `up` also fails after `down`.
 //!
-//! A prune removes all three. Then only `watch` is left.
+//! A prune removes all three. `watch` then creates the placeholders again, which suffice.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use futures::future::join_all;
+use reqwest::Method;
 use serde_json::{Value, json};
 use wharf_adopt::api::{Container, ListedContainer};
 
-use super::containers::{HOLDER_LABEL, is_successor};
-use super::docker::{Docker, Inspection, if_found};
+use super::containers::{HOLDER_LABEL, is_successor, is_task};
+use super::docker::{Docker, Inspection, if_found, send};
+use crate::error::format_error;
 
 /// Docker names it in its refusal. It is never created.
 const MISSING_NETWORK: &str = "adopted-by-wharf";
+/// Image without files. Placeholders that have it keep no prune from freeing the space of the real images.
+const EMPTY_IMAGE: &str = "adopted-by-wharf";
+/// Size of a tar archive without entries, which has only zeros.
+const EMPTY_ARCHIVE_SIZE: usize = 1024;
+const IMPORT_TIMEOUT: Duration = Duration::from_secs(60);
+/// Number of attempts to use the empty image. A prune that is under way can remove it before its first use.
+const MAX_IMPORTS: usize = 3;
 
 /// Lets each start of these stopped containers fail.
 pub(super) async fn block_starts(docker: &Docker, ids: &[String]) -> Result<()> {
@@ -58,14 +68,63 @@ async fn occupy_name(docker: &Docker, recorded: &Container) -> Result<()> {
         if_found(docker.post(&path, &Value::Null).await)?;
     }
     if docker.inspect_container(name).await?.is_none() {
-        let path = format!("/containers/create?name={name}");
-        // containerd's store drops the id of an image that was built again. Any image serves a placeholder.
-        if if_found(docker.post(&path, &create_placeholder(recorded, &recorded.image)).await)?.is_none() {
-            docker.post(&path, &create_placeholder(recorded, &recorded.config.image)).await?;
+        // The recorded image saves an import while the site is down. containerd's store drops the id of an
+        // image that was built again.
+        if !add_placeholder(docker, recorded, &recorded.image).await? {
+            add_empty_placeholder(docker, recorded).await?;
         }
-        block_start(docker, name).await?;
     }
     Ok(())
+}
+
+/// Gives a placeholder to each name of the recorded containers that none of the `listed` ones has.
+pub(super) async fn renew(
+    docker: &Docker,
+    recorded: &[Inspection],
+    listed: &[ListedContainer],
+) -> Result<()> {
+    let mut result = Ok(());
+    for known in recorded {
+        if !is_task(known) && !listed.iter().any(|other| other.names.contains(&known.full_name)) {
+            let added = add_empty_placeholder(docker, known).await;
+            result = result.and(added.with_context(|| format!("cannot reserve the name {}", known.name())));
+        }
+    }
+    result
+}
+
+async fn add_empty_placeholder(docker: &Docker, recorded: &Container) -> Result<()> {
+    for _ in 0..MAX_IMPORTS {
+        if docker.inspect_image(EMPTY_IMAGE).await?.is_none() {
+            let request =
+                docker.request(Method::POST, &format!("/images/create?fromSrc=-&repo={EMPTY_IMAGE}"));
+            let request = request.body(vec![0_u8; EMPTY_ARCHIVE_SIZE]).timeout(IMPORT_TIMEOUT);
+            // The import ends with its answer.
+            send(request).await?.text().await?;
+        }
+        if add_placeholder(docker, recorded, EMPTY_IMAGE).await? {
+            return Ok(());
+        }
+    }
+    bail!("Docker does not keep the image {EMPTY_IMAGE}")
+}
+
+/// Creates a placeholder that cannot start. Returns false if Docker lacks the image.
+async fn add_placeholder(docker: &Docker, recorded: &Container, image: &str) -> Result<bool> {
+    let name = recorded.name();
+    let path = format!("/containers/create?name={name}");
+    if if_found(docker.post(&path, &create_placeholder(recorded, image)).await)?.is_none() {
+        return Ok(false);
+    }
+    block_start(docker, name).await?;
+    Ok(true)
+}
+
+/// Removes the image of the placeholders, unless those of another project still have it.
+pub(super) async fn remove_empty_image(docker: &Docker) {
+    if let Err(error) = docker.delete(&format!("/images/{EMPTY_IMAGE}")).await {
+        tracing::debug!(error = format_error(&error), "the image of the placeholders stays");
+    }
 }
 
 fn create_placeholder(recorded: &Container, image: &str) -> Value {
@@ -102,6 +161,7 @@ pub(super) async fn lift(docker: &Docker, recorded: &[Inspection]) -> Result<()>
             result = result.and(renamed.with_context(|| format!("cannot rename {parked}")));
         }
     }
+    remove_empty_image(docker).await;
     result
 }
 

@@ -14,7 +14,7 @@ use super::copies::{examine, identify, locate_data};
 use super::docker::{Docker, Inspection, is_started};
 use super::replies::Replies;
 use super::swarm::SERVICE_LABEL;
-use super::{Adoptions, own_files, run_blocking};
+use super::{Adoptions, barriers, own_files, run_blocking};
 use crate::error::format_error;
 
 /// Object of Docker, with the path of the request that removes it.
@@ -48,6 +48,7 @@ impl Adoptions {
         }
         // An admin may have stopped or removed Docker since the adoption.
         let docker = if run_blocking(|| Ok(is_started())).await? { Docker::find().await? } else { None };
+        let _placeholders = self.placeholders.lock().await;
         if let Some(docker) = docker {
             for Remnant { path, description } in list_remnants(&docker, &records, request).await? {
                 if !request.is_dry_run && description.kept_because.is_empty() {
@@ -57,6 +58,9 @@ impl Adoptions {
                     })?;
                 }
                 replies.send(Reply::Remnant(description)).await;
+            }
+            if !request.is_dry_run {
+                barriers::remove_empty_image(&docker).await;
             }
         } else {
             let text = "warning: Docker does not run, so its containers and volumes stay";

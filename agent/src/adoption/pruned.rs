@@ -7,6 +7,7 @@ use wharf_cluster::model::ImageParts;
 use wharf_image::Images;
 use wharf_proto::v1::AdoptionRecord;
 
+use super::containers::HOLDER_LABEL;
 use super::docker::{Docker, Inspection, set};
 use super::images;
 
@@ -67,7 +68,9 @@ pub(super) async fn prepare_image(
     records: &[AdoptionRecord],
 ) -> Result<()> {
     for name in [recorded.id.as_str(), recorded.name()] {
-        if docker.inspect_container(name).await?.is_some() {
+        // The way back removes a placeholder.
+        let found = docker.inspect_container(name).await?;
+        if found.is_some_and(|found| !found.config.labels.contains_key(HOLDER_LABEL)) {
             return Ok(());
         }
     }

@@ -1,5 +1,5 @@
 //! Stops adopted containers that something has started again, such as Watchtower or `docker compose up` in a
-//! cron job, and describes the problems of adoptions.
+//! cron job, replaces the placeholders that a prune has removed, and describes the problems of adoptions.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -70,12 +70,23 @@ impl Adoptions {
                     );
                 }
             }
+            if let Err(error) = Box::pin(self.renew_placeholders(&docker, &listed)).await {
+                tracing::warn!(error = format_error(&error), "Docker may be able to start an old container");
+            }
             if let Ok(event) = timeout(CHECK_INTERVAL, events.chunk()).await
                 && event?.is_none()
             {
                 return Ok(());
             }
         }
+    }
+
+    /// Creates the placeholders that `listed`, which are all containers, lack.
+    async fn renew_placeholders(&self, docker: &Docker, listed: &[ListedContainer]) -> Result<()> {
+        // Whoever holds the lock removes placeholders. Revived containers must not wait for that.
+        let Ok(_placeholders) = self.placeholders.try_lock() else { return Ok(()) };
+        let recorded = list_in_order(&self.list_watched().await)?.concat();
+        barriers::renew(docker, &recorded, listed).await
     }
 
     /// Records and stops the containers of a record that run. `listed` are all containers.

@@ -246,7 +246,9 @@ impl Adoptions {
         };
         groups.reverse();
         let recorded = groups.concat();
+        let placeholders = self.placeholders.lock().await;
         let mut errors = Vec::from_iter(barriers::lift(docker, &recorded).await.err());
+        drop(placeholders);
         for group in &groups {
             let mut awaited = Vec::new();
             for container in group {

@@ -116,15 +116,34 @@ fn check_engine(engine: Engine, prune: &str) {
     check_mounts(&server, &writer);
 
     server.dockerds[0].run_line(prune);
-    assert_eq!(server.dockerds[0].run_line("ps --all --quiet"), "");
+    wait_for_placeholder(&server, "shop-web-1");
+    let list_images = || server.dockerds[0].run_line("image ls --format {{.Repository}}");
+    assert_eq!(list_images(), "adopted-by-wharf\n", "the prune has freed no space");
     server.expect("adopt --undo --yes", 0, &["shop: running in Docker"]);
     server.expect_shop_in_docker(&writer);
     check_mounts(&server, &writer);
+    assert!(!list_images().contains("adopted-by-wharf"));
+}
+
+/// Waits until Docker has no container but the placeholder that the agent creates after a prune.
+fn wait_for_placeholder(server: &Server, name: &str) {
+    let expected = format!("{name},adopted-by-wharf\n");
+    let list = || server.dockerds[0].run_line("ps --all --format {{.Names}},{{.Image}}");
+    wait_for("the placeholder returns", 30, || (list() == expected).then_some(()));
+}
+
+/// Starts the project `jobs` in Docker. That takes a prune while the agent is down.
+fn revive_jobs(server: &mut Server) {
+    server.cluster.kill_agent(0);
+    server.dockerds[0].run_line("container prune --force");
+    let output = server.compose("jobs", "up --detach");
+    assert!(output.status.success(), "{output:?}");
+    server.cluster.start_agent(0);
 }
 
 #[test]
 fn a_revived_container_is_stopped_and_is_a_critical_problem() {
-    let server = Server::start(Engine::Debian13);
+    let mut server = Server::start(Engine::Debian13);
     let text = "services: {worker: {image: 'ledger:1', restart: always, volumes: [data:/data]}}\n\
                 volumes: {data: {}}\n";
     server.up("jobs", text);
@@ -136,11 +155,14 @@ fn a_revived_container_is_stopped_and_is_a_critical_problem() {
         let output = server.compose("jobs", line);
         assert_eq!(output.status.success(), line == "down", "{line}: {output:?}");
     }
+    // Another cron job would do this.
+    server.dockerds[0].run_line("system prune --force");
+    wait_for_placeholder(&server, "jobs-worker-1");
+    let output = server.compose("jobs", "up --detach");
+    assert!(!output.status.success(), "{output:?}");
     assert_eq!(server.find_problem("docker-revived"), None);
 
-    // A prune removes those barriers. Compose may notice that the agent stops its container.
-    server.dockerds[0].run_line("container prune --force");
-    let _ = server.compose("jobs", "up --detach");
+    revive_jobs(&mut server);
     let problem = wait_for("the revival is a problem", 30, || server.find_problem("docker-revived"));
     assert_eq!(problem["severity"], "critical", "{problem}");
     assert!(problem["reason"].to_string().contains("docker rm jobs-worker-1"), "{problem}");
@@ -150,7 +172,7 @@ fn a_revived_container_is_stopped_and_is_a_critical_problem() {
     assert_eq!(server.cluster.wait_for_running("jobs/worker", 1, 30)[0].id, task.id);
 
     // The other remedy lets Docker have the project.
-    let _ = server.compose("jobs", "up --detach");
+    revive_jobs(&mut server);
     let problem = wait_for("the revival is a problem again", 30, || server.find_problem("docker-revived"));
     assert!(problem["remedies"].to_string().contains("wharf adopt --undo"), "{problem}");
     server.expect("adopt --undo --yes", 0, &["jobs: running in Docker"]);
