@@ -32,7 +32,6 @@ pub mod kinds;
 mod legacy;
 mod legacy_differences;
 mod legacy_remedies;
-pub mod legacy_restart_policies;
 mod limits;
 pub mod neighbours;
 pub mod network_packing;
@@ -43,6 +42,7 @@ pub mod project;
 pub mod remarks;
 pub mod remedies;
 pub mod removals;
+pub mod restart_policies;
 mod states;
 
 use tonic::{body::Body, codegen::http};

@@ -56,9 +56,9 @@ use wharf_cluster::{
     state::{Rejection, RejectionKind, State},
 };
 use wharf_proto::{
-    legacy_restart_policies::keep_restart_policies,
     plans::convert_preview,
     remarks::NoteKind,
+    restart_policies::keep_restart_policies,
     v1::{
         Cause, PlanIntent, PlanStackRequest, PlanStackResponse, PlannedNote, PlannedOmission, SpecAmendments,
     },
@@ -109,7 +109,7 @@ pub async fn plan_stack(
     project.add_to_plan(state, &mut plan);
     plan.notes.extend(notes);
     if let Some(intent) = &request.intent {
-        plan.notes.extend(notes::describe_default_restarts(state, &spec, &intent.completing_services));
+        plan.notes.extend(notes::describe_default_restarts(state, &spec, intent, &amendments));
     } else {
         // A client of feature level 8 would add its own notes about these images.
         plan.new_images.clear();

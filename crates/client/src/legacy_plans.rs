@@ -9,8 +9,8 @@ use wharf_cluster::{
     model::{self, RestartCondition, ServiceName},
 };
 use wharf_proto::{
-    legacy_restart_policies::list_changed_defaults,
     remarks::NoteKind,
+    restart_policies::keep_conditions,
     v1::{GetRequest, Kind, PlanIntent, PlannedNote, Service, SpecAmendments, StackSpec},
 };
 
@@ -22,9 +22,9 @@ impl Client {
         asked: &PlanIntent,
         show_values: bool,
     ) -> Result<PlannedStack> {
-        let always_restarting_services = self.list_kept_policies(&spec, asked).await?;
-        if !always_restarting_services.is_empty() {
-            SpecAmendments { always_restarting_services, ..SpecAmendments::default() }.amend(&mut spec);
+        let policies = self.keep_restart_policies(&spec, asked).await?;
+        if policies != SpecAmendments::default() {
+            policies.amend(&mut spec);
             plan = self.request_stack_plan(&spec, asked, show_values).await?;
         }
         let intent = Intent::from(asked);
@@ -65,26 +65,23 @@ impl Client {
         Ok(PlannedStack { spec, plan })
     }
 
-    /// Returns the services that keep the restart condition `any`.
-    async fn list_kept_policies(&self, spec: &StackSpec, intent: &PlanIntent) -> Result<Vec<String>> {
-        let mut names = list_changed_defaults(spec, intent);
-        if names.is_empty() {
-            return Ok(names);
+    /// Returns the amendments with which the existing services keep their restart conditions.
+    async fn keep_restart_policies(&self, spec: &StackSpec, intent: &PlanIntent) -> Result<SpecAmendments> {
+        if intent.completing_services.is_empty() && intent.restarting_services.is_empty() {
+            return Ok(SpecAmendments::default());
         }
         let request = GetRequest { stack: spec.name.clone(), ..list_request(Kind::Service) };
-        let mut existing: Vec<Service> = match self.list(&request).await {
+        let services: Vec<Service> = match self.list(&request).await {
             Err(error) if error.kind == ErrorKind::NotFound => Vec::new(),
             services => services?,
         };
-        existing.retain(|service| {
-            let policy = service.spec.as_ref().and_then(|spec| spec.template.as_ref()?.restart.as_ref());
-            policy.is_some_and(|policy| policy.condition == RestartCondition::Any.keyword())
-        });
-        names.retain(|name| {
-            let name = ServiceName::new(&spec.name, name).to_string();
-            existing.iter().any(|service| service.name == name)
-        });
-        Ok(names)
+        Ok(keep_conditions(spec, intent, |name| {
+            let name = name.to_string();
+            let known = services.iter().find(|service| service.name == name && !service.is_job())?;
+            RestartCondition::from_keyword(
+                &known.spec.as_ref()?.template.as_ref()?.restart.as_ref()?.condition,
+            )
+        }))
     }
 }
 

@@ -53,9 +53,9 @@ fn check_default_restart_policy(reader: &Reader) {
     };
     let priority = "placement: {x-wharf-priority: 1}";
     assert_contains(&apply(priority), "it is not started again");
-    assert_contains(&apply(&format!("{priority}, replicas: 1")), "it now also restarts after exit code 0");
-    // The stack is now as an older client would have created it from the first file.
-    assert_contains(&apply(priority), "Nothing changes");
+    let printed = apply(&format!("{priority}, replicas: 1"));
+    assert_contains(&printed, "it keeps its present restart policy");
+    assert_contains(&printed, "Nothing changes");
     reader.run("wharf rm policy");
 }
 

@@ -20,7 +20,7 @@ use wharf_cluster::{
 };
 use wharf_proto::{
     remarks::NoteKind,
-    v1::{PlannedChange, PlannedNote},
+    v1::{PlanIntent, PlannedChange, PlannedNote, SpecAmendments},
 };
 
 /// Number of the next runs with which users see how a schedule is read.
@@ -41,8 +41,7 @@ fn describe_steps(spec: &ServiceSpec) -> Option<String> {
     })
 }
 
-/// Returns notes about new images and steps with privileges, a new Docker socket, a new schedule, and a new
-/// restart after exit code 0.
+/// Returns notes about new images and steps with privileges, a new Docker socket, and a new schedule.
 pub(super) fn describe_new_settings(state: &State, spec: &StackSpec, now: Timestamp) -> Vec<PlannedNote> {
     let mut notes = Vec::new();
     for (name, wanted) in &spec.services {
@@ -64,13 +63,6 @@ pub(super) fn describe_new_settings(state: &State, spec: &StackSpec, now: Timest
         {
             let times = format_next_times(schedule, now, SHOWN_RUNS).join(", ");
             notes.push(PlannedNote::note(NoteKind::Schedule, &name, format!("next runs: {times}")));
-        }
-        if wanted.template.restart.condition == RestartCondition::Any
-            && known.is_some_and(|known| known.template.restart.condition != RestartCondition::Any)
-        {
-            let text = "it now also restarts after exit code 0, which is the default for a service with Swarm's \
-                        keys in deploy, such as replicas or placement; for a set-up container, set restart: on-failure";
-            notes.push(PlannedNote::note(NoteKind::Restart, &name, text));
         }
     }
     notes
@@ -123,26 +115,35 @@ pub(super) fn describe_lost_privileges(state: &State, rights: &Rights, spec: &St
     notes
 }
 
-/// Returns notes about the services for which the Compose files name no restart policy.
+/// Returns notes about the services for which the Compose files name no restart policy: the new ones that are
+/// done after exit code 0, and all that keep another policy than a new service would get.
 pub(super) fn describe_default_restarts(
     state: &State,
     spec: &StackSpec,
-    services: &[String],
+    intent: &PlanIntent,
+    kept: &SpecAmendments,
 ) -> Vec<PlannedNote> {
     let mut notes = Vec::new();
-    for name in services {
+    for name in intent.completing_services.iter().chain(&kept.completing_services) {
         let Some(wanted) = spec.services.get(name) else { continue };
+        let is_kept = kept.completing_services.contains(name);
         let name = ServiceName::new(&spec.name, name);
         let known = state.service_named(&name);
         let condition = wanted.template.restart.condition;
         if condition == RestartCondition::Any {
-            // It has kept the default of an older client. Docker Compose would not start it again.
+            let text = "it is started again each time its program ends with code 0, because it keeps its present \
+                        restart policy; for a set-up container, set restart: on-failure, and for a server, restart: always";
+            // Docker Compose would not start it again.
             let mut tasks = known.into_iter().flat_map(|service| state.tasks_of(service.id));
-            if tasks.any(|task| task.status.state == TaskState::Complete) {
-                let text = "it is started again each time its program ends with code 0, because it keeps its present \
-                            restart policy; for a set-up container, set restart: on-failure, and for a server, restart: always";
-                notes.push(PlannedNote::warning(NoteKind::Restart, &name, text));
-            }
+            notes.push(if tasks.any(|task| task.status.state == TaskState::Complete) {
+                PlannedNote::warning(NoteKind::Restart, &name, text)
+            } else {
+                PlannedNote::note(NoteKind::Restart, &name, text)
+            });
+        } else if is_kept {
+            let text = "it is not started again if its program ends with code 0, because it keeps its present \
+                        restart policy; for a set-up container, set restart: on-failure, and for a server, restart: always";
+            notes.push(PlannedNote::note(NoteKind::Restart, &name, text));
         } else if known.is_none_or(|service| service.spec.template.restart.condition != condition) {
             let text = "it is not started again if its program ends with code 0, only after a failure; for a \
                         server, set restart: always";

@@ -53,9 +53,9 @@ use wharf_cluster::{
 };
 use wharf_problems::{REPEATS_FAILURE, REPEATS_TRIAL};
 use wharf_proto::{
-    legacy_restart_policies::keep_restart_policies,
     plans::{describe_unshown_losses, has_changes},
     remarks::NoteKind,
+    restart_policies::keep_restart_policies,
     v1::{self, PlanStackResponse},
 };
 
