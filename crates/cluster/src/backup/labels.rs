@@ -79,9 +79,8 @@ pub fn find_service_without_task(state: &State, volume: &str) -> Option<ServiceN
     let commands = find_commands(state, volume, CommandTime::Before);
     let lacks_task = |service: &Arc<Service>| {
         // The files of a stopped service are at rest, and so need no command.
-        let is_at_rest = service.stop.is_some() && state.tasks_of(service.id).all(|task| task.is_final());
         has_command_before(service)
-            && !is_at_rest
+            && !state.is_at_rest(service)
             && commands.iter().all(|command| command.service != service.id)
             && !is_of_removed_slot(state, service, volume)
     };

@@ -18,10 +18,7 @@ use crate::{
     command::{Command, Rollback},
     event::Event,
     level::Level,
-    model::{
-        DesiredState, PointStep, ReleaseOrigin, ReleaseOutcome, RestorePoint, ReturnObstacle, ServiceName,
-        Stack,
-    },
+    model::{DesiredState, PointStep, ReleaseOrigin, ReleaseOutcome, RestorePoint, ServiceName, Stack},
     state::{Rejection, State},
 };
 use std::sync::Arc;
@@ -41,7 +38,12 @@ pub(super) fn complete_events(state: &State, command: &Command, mut events: Vec<
     let mut may_add_outsider = false;
     for event in &events {
         let (Event::ReleaseBegan { stack, .. } | Event::StackRemoved { stack }) = event else {
-            may_add_outsider |= matches!(event, Event::ServiceCreated { .. } | Event::TaskConnected { .. });
+            may_add_outsider |= matches!(
+                event,
+                Event::ServiceCreated { .. }
+                    | Event::TaskConnected { .. }
+                    | Event::ServiceSwitched { stop: None, .. }
+            );
             continue;
         };
         let is_release = matches!(event, Event::ReleaseBegan { .. });
@@ -183,7 +185,7 @@ fn stop_prepared_tasks(state: &State, stack: &Stack, point: &RestorePoint) -> Ve
 }
 
 /// Returns the events that record who has got access to an application whose data may still return by itself.
-/// A single container may be gone again when the update fails.
+/// A single container may be gone again, or a started service stopped again, when the update fails.
 fn note_outsiders(state: &State, events: &[Event]) -> Vec<Event> {
     let is_guarded = |point: &RestorePoint| {
         point.is_quiet && point.is_in_progress() && point.restores.is_none() && point.obstacle.is_none()
@@ -198,7 +200,7 @@ fn note_outsiders(state: &State, events: &[Event]) -> Vec<Event> {
     let noted = guarded.into_iter().filter_map(|stack| {
         let stack = after.stack(&stack.name)?;
         let (release, point) = stack.find_last_point().filter(|(_, point)| is_guarded(point))?;
-        let obstacle = Some(ReturnObstacle::Outsider(find_outsider(&after, stack, point)?));
+        let obstacle = Some(application::find_other_writer(&after, stack, point)?);
         Some(create_event(stack, release.number, RestorePoint { obstacle, ..point.clone() }))
     });
     noted.collect()

@@ -22,6 +22,11 @@ impl State {
         service.stop.is_some() || self.is_stopped_for_point(service)
     }
 
+    /// Returns whether a person has stopped a service, and all its tasks have ended.
+    pub(crate) fn is_at_rest(&self, service: &Service) -> bool {
+        service.stop.is_some() && self.tasks_of(service.id).all(|task| task.is_final())
+    }
+
     /// Returns the services of a stack that a person has stopped.
     pub fn list_stopped_services<'a>(&'a self, stack: &str) -> impl Iterator<Item = &'a Service> + use<'a> {
         self.services_of(stack).map(|service| &**service).filter(|service| service.stop.is_some())

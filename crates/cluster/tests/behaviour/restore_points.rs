@@ -217,6 +217,44 @@ fn an_automatic_return_waits_for_a_node_that_is_down() {
 }
 
 #[test]
+fn a_stopped_service_prevents_the_return_of_the_data_only_if_it_is_started() {
+    let create = |image: &str| {
+        edit(create_wiki(image), "worker", |spec| spec.template.container.ports = vec![host_port(9000)])
+    };
+    let switch = |world: &mut World, stack: &str, name: &str, switch| {
+        let services = vec![name.to_owned()];
+        world.request(Command::SwitchServices { stack: stack.to_owned(), services, switch }).unwrap();
+    };
+    let starts = [
+        None,
+        Some(("shop", "worker", ReturnObstacle::Reachable("worker".to_owned()))),
+        Some(("dump", "reader", ReturnObstacle::Outsider(ServiceName::new("dump", "reader")))),
+    ];
+    for start in starts {
+        let mut world = create_world(1);
+        apply(&mut world, create("wiki:1"));
+        world.apply("dump", vec![("reader", create_writer("tool:1", "shop_db"))]).unwrap();
+        switch(&mut world, "shop", "worker", Switch::Stop { timeout: None });
+        switch(&mut world, "dump", "reader", Switch::Stop { timeout: None });
+        world.run_for(MINUTE);
+        // An apply would start the stopped service.
+        let spec = Arc::new(create("failing:2").services.remove("app").unwrap());
+        let (service, expected_version) =
+            (ServiceName::new("shop", "app"), world.service("shop/app").version);
+        world.request(Command::ApplyService { service, spec, expected_version }).unwrap();
+        assert_eq!(get_point(&world).obstacle, None);
+        run_to(&mut world, PointStep::Taking);
+        if let Some((stack, name, obstacle)) = &start {
+            switch(&mut world, stack, name, Switch::Start);
+            switch(&mut world, stack, name, Switch::Stop { timeout: None });
+            assert_eq!(get_point(&world).obstacle.as_ref(), Some(obstacle));
+        }
+        world.run_for(MINUTE);
+        assert_eq!(get_point(&world).is_automatic(), start.is_none());
+    }
+}
+
+#[test]
 fn after_an_outsider_the_data_returns_only_on_request_and_to_the_last_good_point() {
     let mut world = start_wiki(1);
     world.request(to_command(create_wiki("failing:2"))).unwrap();

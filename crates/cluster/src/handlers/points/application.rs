@@ -3,8 +3,8 @@
 
 use crate::{
     model::{
-        DataId, Mode, NetworkDriver, NetworkMode, NodeState, RestorePoint, Service, ServiceName, ServiceSpec,
-        Stack,
+        DataId, Mode, NetworkDriver, NetworkMode, NodeState, RestorePoint, ReturnObstacle, Service,
+        ServiceName, ServiceSpec, Stack,
     },
     state::{
         State,
@@ -87,7 +87,7 @@ impl<'a> Graph<'a> {
     }
 
     /// Returns a service that clients can reach while a quiet `point` is closed, and that can reach the data.
-    pub(super) fn find_reachable(&self, point: &RestorePoint) -> Option<&'a str> {
+    fn find_reachable(&self, point: &RestorePoint) -> Option<&'a str> {
         let running = self.select(|service| runs_while_closed(point, service));
         let networks = list_networks(&self.list(&running));
         let is_exposed = |service: &Service| {
@@ -100,7 +100,9 @@ impl<'a> Graph<'a> {
             if running.contains(name) {
                 is_on_host || (is_entry(&service.spec) && !point.interrupts(name))
             } else {
-                !point.interrupts(name) && can_run(self.state, service) && shares_network(service, &networks)
+                !point.interrupts(name)
+                    && can_write(self.state, service)
+                    && shares_network(service, &networks)
             }
         };
         self.select(is_exposed).pop_first()
@@ -136,6 +138,11 @@ pub(super) fn can_run(state: &State, service: &Service) -> bool {
         || !(is_over || has_finished(state, service))
 }
 
+/// Returns whether a service may write before a person starts it. `note_outsiders` records such a start.
+fn can_write(state: &State, service: &Service) -> bool {
+    can_run(state, service) && !state.is_at_rest(service)
+}
+
 pub(super) fn mounts_any(state: &State, service: &Service, data: &BTreeSet<DataId>) -> bool {
     let own = state.list_writable_data(&service.name, &service.spec, &[&service.spec]);
     own.keys().any(|own| data.iter().any(|other| state.is_same_data(own, other)))
@@ -148,6 +155,17 @@ fn list_networks<'a>(services: &[&'a Service]) -> BTreeSet<&'a str> {
 
 fn shares_network(service: &Service, networks: &BTreeSet<&str>) -> bool {
     service.spec.template.container.networks.keys().any(|name| networks.contains(name.as_str()))
+}
+
+/// Returns who could write to the data of a quiet point while it is closed.
+pub(super) fn find_other_writer(
+    state: &State,
+    stack: &Stack,
+    point: &RestorePoint,
+) -> Option<ReturnObstacle> {
+    let reachable = Graph::new(state, &stack.name).find_reachable(point);
+    (reachable.map(|name| ReturnObstacle::Reachable(name.to_owned())))
+        .or_else(|| find_outsider(state, stack, point).map(ReturnObstacle::Outsider))
 }
 
 /// Returns a service of another stack, or a single container, that can write to the data of a point.
@@ -165,7 +183,7 @@ pub(crate) fn find_outsider(state: &State, stack: &Stack, point: &RestorePoint) 
         let has_access = shares_network(service, &networks)
             || (service.writes_data(service.template_version) && mounts_any(state, service, &data))
             || has_joined(service);
-        has_access && can_run(state, service)
+        has_access && can_write(state, service)
     });
     found.map(|service| service.name.clone())
 }

@@ -1,7 +1,7 @@
 //! Decides whether a new release has a point, and whether that is quiet.
 
 use super::{
-    application::{Graph, Names, can_run, find_lost_task, find_outsider, is_entry, is_server},
+    application::{Graph, Names, can_run, find_lost_task, find_other_writer, is_entry, is_server},
     coverage::{find_coverage, is_host_path, read_wish},
     newcomers::Predecessors,
 };
@@ -253,8 +253,7 @@ impl<'a> Plan<'a> {
         };
         (uncovered.or_else(of_others).map(ReturnObstacle::Uncovered))
             .or_else(|| host_path().map(ReturnObstacle::HostPath))
-            .or_else(|| graph.find_reachable(point).map(|name| ReturnObstacle::Reachable(name.to_owned())))
-            .or_else(|| find_outsider(state, stack, point).map(ReturnObstacle::Outsider))
+            .or_else(|| find_other_writer(state, stack, point))
             .or_else(|| find_lost_task(state, stack, point).map(|name| ReturnObstacle::LostTask(name.into())))
     }
 
