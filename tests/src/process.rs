@@ -16,6 +16,8 @@ use std::{
 pub struct Process {
     child: Child,
     log: PathBuf,
+    /// Length of the log before the start. Earlier runs of the program have written that part.
+    log_start: usize,
 }
 
 impl Process {
@@ -37,12 +39,14 @@ impl Process {
     #[must_use]
     pub fn spawn(mut command: Command, log: &Path) -> Self {
         let output = OpenOptions::new().create(true).append(true).open(log).expect("the log can be written");
+        let log_start = output.metadata().expect("the log has a length").len();
+        let log_start = usize::try_from(log_start).expect("the length fits");
         let errors = output.try_clone().expect("a file can be shared");
         command.env("RUST_BACKTRACE", "1").stdin(Stdio::null()).stdout(output).stderr(errors);
         let child = command
             .spawn()
             .unwrap_or_else(|error| panic!("cannot run {}: {error}", command.get_program().display()));
-        Process { child, log: log.to_owned() }
+        Process { child, log: log.to_owned(), log_start }
     }
 
     /// Returns its process id. This is also the id of nsenter, which executes the program.
@@ -92,6 +96,12 @@ impl Process {
     #[must_use]
     pub fn output(&self) -> String {
         String::from_utf8_lossy(&fs::read(&self.log).expect("the log can be read")).into_owned()
+    }
+
+    /// Returns whether this run of the program has written `text`.
+    pub(crate) fn has_logged(&self, text: &str) -> bool {
+        let log = fs::read(&self.log).expect("the log can be read");
+        String::from_utf8_lossy(log.get(self.log_start..).unwrap_or_default()).contains(text)
     }
 }
 

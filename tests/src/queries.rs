@@ -43,11 +43,14 @@ impl Cluster {
             .unwrap_or_else(|| self.list(&["get", "nodes", "-o", "json"]))
     }
 
-    /// Waits until every node is ready.
+    /// Waits until every running agent has had a session since its start, and every node is ready. The state
+    /// alone would not tell: a node stays ready during a restart of its agent, and a joining one is not
+    /// listed.
     ///
     /// # Panics
     /// If this takes too long.
     pub fn wait_until_nodes_are_ready(&self) {
+        wait_until("every agent has connected", 60, || self.list_starting_agents(), Vec::is_empty);
         wait_until(
             "every node is ready",
             60,

@@ -1,7 +1,10 @@
 //! Starts and stops the agents of a cluster.
 
 use super::Cluster;
-use crate::{host::Host, process::Process};
+use crate::{
+    host::Host,
+    process::{Process, is_running},
+};
 use std::path::PathBuf;
 
 impl Cluster {
@@ -55,6 +58,11 @@ impl Cluster {
         self.agents[index].process = Some(process);
     }
 
+    /// Replaces the additional arguments of the agents that start from now on.
+    pub fn set_agent_args(&mut self, args: &[&str]) {
+        self.options.agent_args = args.iter().map(ToString::to_string).collect();
+    }
+
     /// Starts an agent that has run before.
     pub fn start_agent(&mut self, index: usize) {
         self.start_agent_with_token(index, "");
@@ -76,6 +84,15 @@ impl Cluster {
         if let Some(mut process) = self.agents[index].process.take() {
             process.kill();
         }
+    }
+
+    /// Returns the names of the running agents that have had no session since their start.
+    pub(crate) fn list_starting_agents(&self) -> Vec<&str> {
+        let is_starting = |process: &Process| {
+            is_running(process.pid()) && !process.has_logged("connected to the leading controller")
+        };
+        let starting = self.agents.iter().filter(|agent| agent.process.as_ref().is_some_and(is_starting));
+        starting.map(|agent| agent.name.as_str()).collect()
     }
 
     /// Returns the process of an agent if it runs.

@@ -45,13 +45,9 @@ fn killed_containers_leave_nothing() {
     wait_until_tasks_are_gone(&cluster);
     let before = NodeResources::of(&cluster, 0, &group);
     // The agent is also restarted between the containers, so both measurements are of a restarted agent.
-    let count_sessions =
-        |cluster: &Cluster| cluster.read_log("a1").matches("connected to the leading controller").count();
     cluster.kill_agent(0);
-    let sessions = count_sessions(&cluster);
     cluster.start_agent(0);
-    // The node has stayed ready, so that does not show whether the agent has opened its files and sockets.
-    wait_until("the agent has connected", 60, || count_sessions(&cluster), |count| *count > sessions);
+    cluster.wait_until_nodes_are_ready();
     let used_before = ProcessUsage::of(cluster.agent(0).expect("the agent is running").pid());
 
     let mut started = 0;

@@ -304,7 +304,6 @@ fn a_node_brings_its_paths_along_after_a_reset() {
     cluster.run_line("node rm a2 --force --yes");
     reset_agent(&cluster, 1);
     cluster.join_agent(1);
-    wharf_tests::wait_until("a2 has joined", 60, || cluster.nodes(), |nodes| nodes.len() == 2);
     cluster.wait_until_nodes_are_ready();
 
     // The cordon would keep away a task that the path does not bind.

@@ -286,7 +286,6 @@ impl Trial {
         });
         let off = now();
         self.cluster.cut_power(node);
-        // Otherwise, the node could still count as ready from before, while its agent is starting.
         self.wait_until_node_is(node, "down");
         self.wait_for_replacements(node);
         fs::write(state_file(&self.programs), "running\n").expect("write a file");
