@@ -54,7 +54,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -79,6 +79,8 @@ pub(crate) const UNITS_DIR: &str = ".standby";
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Longest time for which a job waits while the data of its volume is moved into a store or out of it.
 const JOB_TIMEOUT: Duration = Duration::from_secs(300);
+/// Longest time for which a job waits for the leader's first orders after the agent's start.
+const ORDERS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Units that this node has data of.
 pub(crate) struct Standbys {
@@ -100,6 +102,8 @@ pub(crate) struct Standbys {
     copies_changed: Notify,
     /// True once a leader has said that the cluster records copies.
     records_copies: AtomicBool,
+    /// True once the units have stored a response of the leader. Until then, their roles may be outdated.
+    has_orders: AtomicBool,
 }
 
 /// Returns the tasks that may have mounted a volume.
@@ -196,6 +200,7 @@ impl Standbys {
             sync_requested: Notify::new(),
             copies_changed: Notify::new(),
             records_copies: AtomicBool::new(false),
+            has_orders: AtomicBool::new(false),
         })
     }
 
@@ -318,17 +323,34 @@ impl Standbys {
     /// Keeps the data of a volume in its place during a job, such as a backup. Waits while the data is being
     /// moved.
     pub(crate) async fn begin_job(&self, name: &str) -> Result<Claim> {
-        let deadline = tokio::time::Instant::now() + JOB_TIMEOUT;
+        let start = tokio::time::Instant::now();
         loop {
-            if let Some(claim) = self.claim_for_job(name) {
+            // The claim would keep the volume in a store to which the job may not write. Many jobs only
+            // read, so none fails for this wait.
+            let is_early = start.elapsed() < self.find_departure_wait(name);
+            if !is_early && let Some(claim) = self.claim_for_job(name) {
                 return Ok(claim);
             }
             ensure!(
-                tokio::time::Instant::now() < deadline,
+                is_early || start.elapsed() < JOB_TIMEOUT,
                 "its data is being moved because of its standby; try again later"
             );
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// Returns for how long a job waits, because its volume is about to leave a store, or may be.
+    fn find_departure_wait(&self, name: &str) -> Duration {
+        let Some(unit) = find_unit(&self.volumes, name).and_then(|id| self.find(&id)) else {
+            return Duration::ZERO;
+        };
+        if !self.has_orders.load(Ordering::Relaxed) {
+            return ORDERS_TIMEOUT;
+        }
+        let is_leaving = !unit.read().is_active_writer()
+            && !has_lost_store(&self.volumes, name)
+            && unit.status.lock().error.is_empty();
+        if is_leaving { JOB_TIMEOUT } else { Duration::ZERO }
     }
 
     /// Reserves a volume for a job. Returns `None` while its data is being moved.

@@ -14,6 +14,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -104,6 +105,7 @@ async fn sync(services: &Arc<Services>) -> Result<bool> {
         let leftover = Leftover::from(v1::StandbyLeftover::try_from(*number).unwrap_or_default());
         log_failure(&unit.id, unit.change(|record| record.end_role(leftover, own)).await);
     }
+    standbys.has_orders.store(true, Ordering::Relaxed);
     let mut orders = response.orders.iter().chain(&response.arbiter_orders);
     Ok(orders.any(|order| order.phase() == v1::StandbyPhase::Takeover))
 }

@@ -61,11 +61,8 @@ fn a_writer_and_its_standby_give_their_data_and_the_writes_that_a_failover_has_l
     wait_for_file(&locate_volumes(&cluster, 1).join(file), "latest\n");
 
     cluster.start_agent(0);
-    // The cluster still lists the node as ready. But only a running agent lists its snapshots.
+    cluster.wait_until_nodes_are_ready();
     cluster.wait_for_output("volume snapshots shop_ledger --node a1", &["before-failover-17"]);
-    // Until the agent has taken the volume out of its ended unit, it refuses to replace the data.
-    let marker = locate_volumes(&cluster, 0).join("shop_ledger/standby-unit");
-    wharf_tests::wait_for("the volume has left its unit", 60, || (!marker.exists()).then_some(()));
     use_former_copy(&cluster, 0, "before-failover-17", "lost-on-a1\n");
 }
 
