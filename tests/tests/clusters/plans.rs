@@ -165,8 +165,14 @@ fn no_way_in_moves_the_volume_of_an_image_without_consent() {
     });
     assert_eq!(list_tasks(), tasks);
 
+    let planned = cluster.run_line(&format!("apply --plan --accept-loss -f {file}"));
+    assert!(join_words(&planned).contains(LOSS) && !planned.contains("--accept-loss"), "{planned}");
     cluster.run_line("source deploy shop --accept-loss");
-    cluster.run_line(&format!("update blog/web --image {followed} --yes --accept-loss"));
+    let accepted = cluster.run_line(&format!("update blog/web --image {followed} --yes --accept-loss"));
+    assert!(
+        join_words(&accepted).contains("stays behind") && !accepted.contains("--accept-loss"),
+        "{accepted}"
+    );
     for stack in ["shop", "blog"] {
         cluster.wait_for_output(&format!("exec {stack}/web -- ls /srv"), &["other"]);
     }

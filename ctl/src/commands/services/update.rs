@@ -101,6 +101,7 @@ async fn apply_changes(
             "stack {stack} was changed in the meantime; run the command again"
         )));
     }
+    planned.has_unshown_loss &= !args.accept_loss;
     plan::print_plan(stack, &planned)?;
     if args.plan || !wharf_proto::plans::has_changes(&planned) {
         return Ok(());

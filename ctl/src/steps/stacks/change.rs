@@ -240,6 +240,7 @@ impl<'a> Change<'a> {
         let mut restarted = self.list_unchanged(plan).await?;
         restarted.retain(needs_restart);
         let mut shown = plan.clone();
+        shown.has_unshown_loss &= !self.args.accept_loss;
         for change in &mut shown.changes {
             if restarted.iter().any(|service| service.name == change.service) {
                 "restart".clone_into(&mut change.action);
