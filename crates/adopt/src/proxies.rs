@@ -89,7 +89,7 @@ fn find_proxies(survey: &Survey) -> Vec<(&Host, &Container, Kind)> {
     let mut proxies = Vec::new();
     for host in &survey.hosts {
         for container in host.containers.iter().filter(|container| container.is_running()) {
-            let image = container.config.image.split('@').next().unwrap_or_default();
+            let image = wharf_units::strip_digest(&container.config.image);
             let kind = match image.rsplit('/').next().and_then(|name| name.split(':').next()) {
                 Some("traefik") => Kind::Traefik,
                 Some("caddy" | "caddy-docker-proxy") => Kind::Other("Caddy"),

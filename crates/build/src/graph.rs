@@ -314,7 +314,7 @@ impl BuildGraph {
         loop {
             match &stage.base {
                 Base::Scratch => return None,
-                Base::Image(image) => return image.split('@').next(),
+                Base::Image(image) => return Some(wharf_units::strip_digest(image)),
                 // It is an earlier stage, so the loop ends.
                 Base::Stage(index) => stage = self.stages.get(*index)?,
             }

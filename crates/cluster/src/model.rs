@@ -135,7 +135,7 @@ pub use hooks::{Hook, Hooks, refers_to_image};
 pub(crate) use image_updates::has_same_digest;
 pub use image_updates::{
     ExcludedImage, Exclusion, ImageCandidate, ImageCheckResult, ImageFindings, ImageHistory, ImageLabels,
-    ImageParts, ImagePolicy, ImageSetback, InstalledImage, find_program, strip_digest,
+    ImageParts, ImagePolicy, ImageSetback, InstalledImage, find_program,
 };
 pub(crate) use image_volume::parse_slot_volume_path;
 pub use image_volume::{
@@ -225,6 +225,7 @@ pub use volume::{LOCAL_DRIVER, NodeVolumes, PluginScope, Volume, VolumeMove, Vol
 pub use volume_copy::{CopyRole, VolumeCopy};
 pub use volume_limit::{SIZE_OPTION, check_size_option, find_size_limit, is_directory_volume};
 pub use volume_passwords::{MASK, mask_mount_flags, mask_mount_options, mask_volume_options};
+pub use wharf_units::strip_digest;
 
 /// Returns whether a field has its default value. Such fields are not serialized, so that versions that do
 /// not know them read the same data.

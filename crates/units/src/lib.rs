@@ -12,7 +12,7 @@ mod signals;
 pub mod text;
 
 pub use command_line::CommandLine;
-pub use image_names::explicit_registry;
+pub use image_names::{explicit_registry, strip_digest};
 pub use millis::Millis;
 pub use paths::resolve_in_root;
 pub use patterns::matches_pattern;

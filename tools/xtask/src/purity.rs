@@ -12,7 +12,7 @@ use std::path::Path;
 const PURE_CRATES: [(&str, &str, &[&str]); 5] = [
     ("wharf-units", "crates/units", &["serde", "thiserror"]),
     ("wharf-standby", "crates/standby", &["anyhow", "serde", "wharf-cluster"]),
-    ("wharf-routes", "crates/routes", &["anyhow", "ipnet", "regex-syntax", "serde"]),
+    ("wharf-routes", "crates/routes", &["anyhow", "ipnet", "regex-syntax", "serde", "wharf-units"]),
     (
         "wharf-cluster",
         "crates/cluster",

@@ -4,7 +4,7 @@
 //! at intervals, and records the new images as *candidates* in the service's `ImageHistory`.
 //! [`crate::image_updates`] decides when a candidate is installed.
 
-use super::is_default;
+use super::{is_default, strip_digest};
 use crate::ids::{Millis, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -225,12 +225,6 @@ impl ImageHistory {
     pub fn skips(&self, image: &str) -> bool {
         self.skipped.iter().any(|skipped| has_same_digest(skipped, image))
     }
-}
-
-/// Returns the name of an image without its digest.
-#[must_use]
-pub fn strip_digest(image: &str) -> &str {
-    image.split_once('@').map_or(image, |(name, _)| name)
 }
 
 /// Returns whether two names are pinned to the same image.

@@ -69,7 +69,7 @@ impl EntryPoints {
     #[must_use]
     pub fn read_container(image: &str, arguments: &[&str], environment: &Labels) -> Option<Self> {
         // `docker.io/library/traefik:v3@sha256:...` gives `traefik`.
-        let repository = image.split('@').next()?.rsplit('/').next()?.split(':').next()?;
+        let repository = wharf_units::strip_digest(image).rsplit('/').next()?.split(':').next()?;
         if repository != "traefik" {
             return None;
         }

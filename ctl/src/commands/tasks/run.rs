@@ -130,7 +130,7 @@ async fn choose_pull_policy(client: &Client, image: &str) -> PullPolicy {
 /// Returns a name that consists of the image name and a random suffix: `example.org/team/web:2` gives a name
 /// like `web-x7k2m`.
 fn generate_name(image: &str) -> String {
-    let image = image.split('@').next().unwrap_or(image);
+    let image = wharf_units::strip_digest(image);
     let without_registry = image.rsplit('/').next().unwrap_or(image);
     let short: String = without_registry
         .split(':')
