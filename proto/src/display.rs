@@ -325,7 +325,10 @@ pub fn describe_routes(routes: &[Route], service: &Service) -> Vec<String> {
         let address = if route.urls.is_empty() { route.rule.clone() } else { route.urls.join(" ") };
         if route.problem.is_empty() { address } else { format!("{address} ({})", route.problem) }
     };
-    routes.iter().filter(|route| route.service == service.name).map(describe).collect()
+    let mut own = Vec::from_iter(routes.iter().filter(|route| route.service == service.name));
+    // The longer rule of a name with `www` has the higher priority, but that name only redirects.
+    own.sort_by_key(|route| route.redirects);
+    own.into_iter().map(describe).collect()
 }
 
 /// Formats an error with its causes, separated by colons. Many messages contain their cause, which is not
