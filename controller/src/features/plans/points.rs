@@ -26,16 +26,18 @@ pub(super) fn add_to_plan(state: &State, stack: &str, command: &Command, plan: &
     let Some(point) = preview_point(state, command) else { return };
     let entries = point.data.iter().map(|entry| &entry.data);
     let gaps = point.gaps.iter().map(|(data, gap)| (data.as_str().to_owned(), name_gap(*gap).to_owned()));
-    let planned = PlannedPoint {
+    let mut planned = PlannedPoint {
         data: to_names(entries.clone()),
         gaps: gaps.collect(),
         without_backup: to_names(entries.filter(|data| !can_back_up(state, data))),
         holds_clients: point.is_quiet,
         is_return: point.restores.is_some(),
+        gap_warnings: Vec::new(),
     };
     if !planned.is_return {
         for (data, gap) in &point.gaps {
             let text = format!("{data} gets no restore point, because {}", explain_gap(state, data, *gap));
+            planned.gap_warnings.push(text.clone());
             plan.notes.push(PlannedNote::warning(NoteKind::Data, stack, text));
         }
         if point.step != PointStep::Skipped {

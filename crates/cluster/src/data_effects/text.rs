@@ -197,11 +197,11 @@ fn describe_own_files(state: &State, service: &ServiceName, path: &str) -> Strin
     let source = quote_word(&format!("{service}:{path}/."));
     let file = quote_word(&format!("{service}:{path}"));
     format!(
-        "{loss}; to keep a directory, first run as root: `wharf pause {service}`, `wharf cp -a {source} \
+        "{loss}; to keep a single file, for a secret or a config: `wharf cp {file} .`; to keep a directory, \
+         first run as root: `wharf pause {service}`, `wharf cp -a {source} \
          {volume}`, `wharf volume create {volume} --node {node}`, `wharf cp -a {volume}/. {volume}:/files`; then \
          declare the volume {key}, mount it with `{{type: volume, source: {key}, target: {path:?}, volume: \
-         {{subpath: files}}}}`, and accept this loss. If it is a single file, do not pause: `wharf cp {file} .` \
-         copies it, for a secret or a config"
+         {{subpath: files}}}}`, and accept this loss"
     )
 }
 

@@ -233,7 +233,9 @@ impl Trial<'_> {
         // Docker runs these very images on the data. The cluster only remembers the digests of an earlier
         // adoption, which the trial does not have yet.
         let new_images = plan.data_effects.iter().filter(|effect| effect.kind == "another-image");
-        let untrue = BTreeSet::from_iter(new_images.map(|effect| effect.text.clone()));
+        let mut untrue = BTreeSet::from_iter(new_images.map(|effect| effect.text.clone()));
+        // So no restore point is missing either. Docker's data is the way back.
+        untrue.extend(plan.point.iter().flat_map(|point| point.gap_warnings.iter().cloned()));
         // The volumes get Docker's data, so none starts empty. A deleted one is from an undone adoption.
         let warnings = plan.notes.iter().filter(|note| {
             note.is_warning && !untrue.contains(&note.text) && note.kind != NoteKind::DeletedVolume.keyword()

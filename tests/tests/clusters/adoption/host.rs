@@ -164,7 +164,10 @@ fn the_printed_steps_move_own_files_into_a_volume() {
     );
     let printed = Vec::from_iter(server.run_in("shop", "apply --yes").1.split_whitespace()).join(" ");
     let advice = printed.split("its files in /var/lib/app are deleted").nth(1).unwrap_or_default();
-    let quoted = Vec::from_iter(advice.split('`').skip(1).step_by(2).take(5));
+    let mut quoted = advice.split('`').skip(1).step_by(2);
+    // The way for a single file comes first, because the steps for a directory begin with a pause.
+    assert_eq!(quoted.next(), Some("wharf cp shop/web:/var/lib/app ."), "{printed}");
+    let quoted = Vec::from_iter(quoted.take(5));
     assert_eq!(quoted.len(), 5, "{printed}");
     for command in &quoted[..4] {
         server.expect(command.trim_start_matches("wharf "), 0, &[]);
@@ -189,6 +192,7 @@ fn a_second_adoption_keeps_the_files_although_another_stack_has_the_image() {
     server.expect("adopt --finish --yes", 0, &["blog: finished"]);
     let printed = server.expect("adopt shop --plan", 0, &["keeps its files"]);
     assert!(!printed.contains("adopted-") && !printed.contains("may convert"), "{printed}");
+    assert!(!printed.contains("restore point"), "{printed}");
 }
 
 #[test]
@@ -199,7 +203,7 @@ fn a_second_adoption_does_not_offer_the_volume_of_the_first() {
     server.expect("adopt --undo shop --yes", 0, &[]);
     server.cluster.wait_for_output("volume ls --deleted", &["shop_data"]);
     let printed = server.expect("adopt shop --plan", 0, &["copies the volume shop_data"]);
-    assert!(!printed.contains("undelete"), "{printed}");
+    assert!(!printed.contains("undelete") && !printed.contains("restore point"), "{printed}");
 }
 
 #[test]
