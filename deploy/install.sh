@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs Wharf on this machine from a release: a directory or URL with the files that deploy/release or deploy/package writes.
+# Installs Wharf on this machine from its packages: a directory or URL with the files that deploy/release or deploy/package writes.
 # `wharf machine add` and `wharf upgrade` contain this script, and call its functions through SSH.
 set -euo pipefail
 user_path=${PATH:-}
@@ -7,9 +7,9 @@ export PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 
 # Packages wait here for their installation. Only root may write to it, because it runs them.
 downloads=/var/cache/wharf
-# URL of the release that has this script. Only a published release knows it.
+# URL of the packages that have this script. Only a published script knows it.
 published_release=
-# SHA-256 that the release's SHA256SUMS must have; empty if any is accepted.
+# SHA-256 that SHA256SUMS must have; empty if any is accepted.
 release_checksum=
 
 die() { printf 'error: %s\n' "$*" >&2; exit 1; }
@@ -38,7 +38,7 @@ download_with_wget() {
     fi
 }
 
-# read_file RELEASE NAME: prints a file of the release.
+# read_file RELEASE NAME: prints a file of the directory or URL with the packages.
 read_file() {
     # S3 would read a plus sign as a space.
     local url=${1%/}/${2//+/%2B}
@@ -50,19 +50,19 @@ read_file() {
     elif has_program wget; then
         download_with_wget "$url"
     else
-        die "this machine has neither curl nor wget; install one of them, or use a directory as the release"
-    fi || die "cannot read $2 of the release; check that the release has this file, and that this machine can reach it"
+        die "this machine has neither curl nor wget; install one of them, or give --from a directory"
+    fi || die "cannot read $2 of the packages; check that this file is among them, and that this machine can reach it"
 }
 
 # print_checksum: prints the SHA-256 of standard input.
 print_checksum() { if has_program sha256sum; then sha256sum; else shasum -a 256; fi | cut -d ' ' -f 1; }
 
-# read_sums RELEASE: prints SHA256SUMS of the release.
+# read_sums RELEASE: prints SHA256SUMS of the packages.
 read_sums() {
     local sums
     sums=$(read_file "$1" SHA256SUMS) || exit
     [ -z "$release_checksum" ] || [ "$(print_checksum <<<"$sums")" = "$release_checksum" ] ||
-        die "SHA256SUMS of the release does not have the checksum $release_checksum, so nothing was installed; check the release"
+        die "SHA256SUMS of the packages does not have the checksum $release_checksum, so nothing was installed; check the packages"
     printf '%s\n' "$sums"
 }
 
@@ -80,7 +80,7 @@ select_file() {
             fi
         done <<<"$sums"
     done
-    die "SHA256SUMS of the release lists no package for this machine ($*); deploy/release builds packages for x86-64 and ARM64"
+    die "SHA256SUMS of the packages lists no package for this machine ($*); deploy/release builds packages for x86-64 and ARM64"
 }
 
 # select_package: reads SHA256SUMS, and prints the checksum and the name of the package for this machine. A machine keeps the
@@ -98,7 +98,7 @@ select_package() {
     select_file "${patterns[@]}"
 }
 
-# find_package RELEASE: prints the checksum and the name of the release's package for this machine.
+# find_package RELEASE: prints the checksum and the name of the package for this machine.
 find_package() {
     local sums
     sums=$(read_sums "$1") || exit
@@ -108,13 +108,13 @@ find_package() {
 # has_package CHECKSUM NAME: succeeds if this file is in the downloads.
 has_package() { [ -f "$downloads/$2" ] && [ "$(sha256sum <"$downloads/$2")" = "$1  -" ]; }
 
-# store_package CHECKSUM NAME [RELEASE]: copies a package from the release, or from standard input, and verifies it.
+# store_package CHECKSUM NAME [RELEASE]: copies a package from RELEASE, or from standard input, and verifies it.
 store_package() {
     install -d -m 755 "$downloads"
     if [ $# -gt 2 ]; then read_file "$3" "$2"; else cat; fi >"$downloads/$2"
     has_package "$1" "$2" && return
     rm -f "$downloads/$2"
-    die "$2 does not have the checksum that SHA256SUMS lists, so it was not installed; copy or build the release again"
+    die "$2 does not have the checksum that SHA256SUMS lists, so it was not installed; copy or build the packages again"
 }
 
 # install_with_apt PACKAGE...: installs packages. Their lists are only fetched if necessary, which often takes longer than all the rest.
@@ -210,7 +210,7 @@ copy_programs() (
     trap 'rm -rf "$work"' EXIT
     read_file "$1" "${file#* }" >"$work/archive" || exit
     [ "$(print_checksum <"$work/archive")" = "${file% *}" ] ||
-        die "${file#* } does not have the checksum that SHA256SUMS lists, so it was not installed; copy or build the release again"
+        die "${file#* } does not have the checksum that SHA256SUMS lists, so it was not installed; copy or build the packages again"
     tar -C "$work" --strip-components=1 --no-same-owner -xzf "$work/archive" || exit
     # A rename also replaces a program that is running.
     mv -f "$work"/bin/* "$2"
@@ -223,7 +223,7 @@ install_client() {
     if [ "$(uname -s)" = Darwin ]; then
         # In a shell under Rosetta, uname names the emulated processor.
         [ "$(sysctl -n hw.optional.arm64 2>/dev/null)" = 1 ] ||
-            die "releases have no client for Macs with an Intel processor; use wharf on a machine of the cluster"
+            die "there is no client for Macs with an Intel processor; use wharf on a machine of the cluster"
         platform=arm64-macos
     fi
     copy_programs "$1" "$2" "wharf-*-client-$platform.tar.gz"
@@ -237,10 +237,10 @@ print_usage() {
 Usage: install.sh [--from URL|DIRECTORY] [--join HOST:7400[,HOST:7400...] [--address IP]]
        install.sh [--from URL|DIRECTORY] --client [--to DIRECTORY]
 
-Installs Wharf from a release, after verifying its checksum. WHARF_RELEASE replaces --from${published_release:+, whose default is
+Installs Wharf from its packages, after verifying their checksums. WHARF_RELEASE replaces --from${published_release:+, whose default is
 $published_release}.
 
-With --checksum SHA256, accepts only a release whose file SHA256SUMS has this checksum.
+With --checksum SHA256, accepts only packages whose file SHA256SUMS has this checksum.
 
 With --join, also checks this machine and adds it to a cluster as a node, with the join token in WHARF_TOKEN. An existing
 installation stays; wharf upgrade changes it.
@@ -265,7 +265,7 @@ main() {
         esac
         shift 2
     done
-    [ -n "$release" ] || die "no release is given; use --from URL or --from DIRECTORY"
+    [ -n "$release" ] || die "no packages are given; use --from URL or --from DIRECTORY"
     if [ -n "$client" ]; then
         [ -z "$join" ] || die "a node needs all programs; leave out --client or --join"
         [ -n "$directory" ] || directory=$([ "$(id -u)" = 0 ] && echo /usr/local/bin || echo "$HOME/.local/bin")

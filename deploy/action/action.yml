@@ -2,10 +2,10 @@ name: Install wharf
 description: Installs the command wharf, on a runner with Linux or macOS.
 inputs:
   release:
-    description: URL or directory of the release. The default has this action's version. Required inside another action.
+    description: URL or directory of the packages. The default has this action's version. Required inside another action.
     required: false
   checksum:
-    description: SHA-256 of the release's file SHA256SUMS. With it, a release that was changed is refused.
+    description: SHA-256 of their file SHA256SUMS. With it, packages that were changed are refused.
     required: false
 runs:
   using: composite

@@ -73,8 +73,8 @@ build_programs() {
     (cd "$root_dir" && MALLOC_CONF=thp:always,metadata_thp:always cargo build --locked --profile "$1" --bins "${program_packages[@]/#/--package=}") || die "cannot build the programs; see the messages of cargo above"
 }
 
-# Prints the release whose programs a trial can use: WHARF_RELEASE, or a release of the repository on GitHub from which this clone was
-# made. That is the release of the clone's tag, or the newest release. A clone with changes of its own has none, because the trial is
+# Prints the packages whose programs a trial can use: WHARF_RELEASE, or those of the repository on GitHub from which this clone was
+# made. They are those of the clone's tag, or the newest ones. A clone with changes of its own has none, because the trial is
 # meant to run these changes.
 find_release() {
     local git=(git -c "safe.directory=$root_dir" -C "$root_dir") origin releases tag
@@ -89,7 +89,7 @@ find_release() {
     fi
 }
 
-# Puts programs for a trial in target/quick: those of a release, or else a build without optimisation, which is much faster.
+# Puts programs for a trial in target/quick: those of published packages, or else a build without optimisation, which is much faster.
 provide_quick_programs() {
     local release
     if release=$(find_release); then

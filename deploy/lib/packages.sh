@@ -1,4 +1,4 @@
-# Writes the files of a release. deploy/package and deploy/release source this file after common.sh.
+# Writes the packages. deploy/package and deploy/release source this file after common.sh.
 # shellcheck shell=bash disable=SC2154 # common.sh sets the variables.
 
 install_packages "${packages[@]}" help2man binutils xz-utils git rpm
@@ -15,7 +15,7 @@ mkdir -p "$out"
 version=$(sed -n '/^\[workspace.package\]/,/^\[/s/^version = "\(.*\)"/\1/p' Cargo.toml)
 # In containers, the repository often belongs to another user, and git would refuse to read it.
 git=(git -c "safe.directory=$root_dir")
-# Between releases, the number of commits makes each version higher than the previous one.
+# Between tags, the number of commits makes each version higher than the previous one.
 if ! "${git[@]}" tag --points-at HEAD 2>/dev/null | grep -qx "v$version"; then
     version="$version+$("${git[@]}" rev-list --count HEAD 2>/dev/null || echo 0)"
 fi

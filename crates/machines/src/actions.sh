@@ -210,7 +210,7 @@ try_package() {
     program=$(find "$trial" -name wharf-controller)
     { "$program" --max-level "$2" --version && "${program%controller}agent" --version; } >/dev/null || status=$?
     rm -rf "$trial"
-    [ "$status" = 0 ] || die "the programs of $1 do not run here at feature level $2; see the cause above, and use another release"
+    [ "$status" = 0 ] || die "the programs of $1 do not run here at feature level $2; see the cause above, and use the packages of another version"
 }
 
 # upgrade_programs NAME VERSION LEVEL: installs a stored package, and restarts the controller and the agent. The controller keeps the

@@ -296,7 +296,7 @@ impl Addition {
             None if is_installed => None,
             None => {
                 return Err(Failure::usage(format!(
-                    "{}: Wharf is not installed there; build a release with deploy/package, and name its directory or URL with \
+                    "{}: Wharf is not installed there; build packages with deploy/package, and name their directory or URL with \
                      --from or WHARF_RELEASE",
                     shell.name
                 )));

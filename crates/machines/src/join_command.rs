@@ -1,5 +1,5 @@
 //! `wharf machine command`: prints a shell command that installs Wharf on a machine and joins it as a node,
-//! for machines without SSH access. A release is a directory or URL with Wharf's packages and `install.sh`.
+//! for machines without SSH access. `--from` is a directory or URL with Wharf's packages and `install.sh`.
 
 use crate::{
     client::Client,
@@ -20,7 +20,7 @@ pub async fn print(client: &Client, args: &JoinCommand) -> Result<()> {
     let release = args.from.trim_end_matches('/');
     if !is_url(release) && !release.starts_with('/') {
         return Err(Failure::usage(
-            "the new machine reads the release itself; give --from a URL, or an absolute path on that machine",
+            "the new machine reads the packages itself; give --from a URL, or an absolute path on that machine",
         ));
     }
     let members = Members::fetch(client).await?;

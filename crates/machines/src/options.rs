@@ -2,7 +2,7 @@
 
 use std::{net::Ipv4Addr, path::PathBuf};
 
-/// URL of the release that has this program. Only the workflow that publishes the release knows it.
+/// URL of the packages that have this program. Only the workflow that publishes them knows it.
 pub const PUBLISHED_RELEASE: Option<&str> = option_env!("WHARF_BUILD_RELEASE");
 
 /// Options of `wharf machine add`.
@@ -11,7 +11,7 @@ pub struct AddMachines {
     pub machines: Vec<String>,
     /// Only tells the cluster the new address of this machine, without SSH.
     pub local: bool,
-    /// Release to install: a directory on this computer, or a URL.
+    /// Packages to install: a directory on this computer, or a URL.
     pub from: Option<String>,
     /// Address of each machine, in their order. Empty if they are to be detected.
     pub address: Vec<Ipv4Addr>,
@@ -41,7 +41,7 @@ pub struct RestoreOnMachine {
 
 /// Options of `wharf machine command`.
 pub struct JoinCommand {
-    /// Release to install: a URL, or a directory on the machine.
+    /// Packages to install: a URL, or a directory on the machine.
     pub from: String,
     /// Prints user data for cloud-init.
     pub cloud_init: bool,
@@ -65,7 +65,7 @@ pub struct RemoveMachine {
 
 /// Options of `wharf upgrade`.
 pub struct Upgrade {
-    /// Release to install: a directory on this computer, or a URL.
+    /// Packages to install: a directory on this computer, or a URL.
     pub from: String,
     /// Machines whose destination for ssh the cluster does not know.
     pub ssh: Vec<String>,

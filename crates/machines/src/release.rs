@@ -53,7 +53,7 @@ fn check_version<'a>(release: &str, controllers: impl IntoIterator<Item = &'a st
             let upgrade =
                 if compare_versions(version, other).is_gt() { ", or run wharf upgrade first" } else { "" };
             Err(Failure::failed(format!(
-                "the cluster runs version {}, but this client installs {version}; name the cluster's release with --from{upgrade}",
+                "the cluster runs version {}, but this client installs {version}; name the packages of the cluster's version with --from{upgrade}",
                 escape_value(other)
             )))
         }

@@ -1,4 +1,4 @@
-//! `wharf upgrade`: installs a release on all machines of a cluster through SSH, one after the other.
+//! `wharf upgrade`: installs a version on all machines of a cluster through SSH, one after the other.
 //!
 //! 1. Prepare: find all machines, take a lock against other upgrades, and plan the work of each machine.
 //! 2. Stage: copy the packages, try their programs, and back up the cluster. No machine has changed yet.
@@ -6,7 +6,7 @@
 //!    the previous version can still read all data, and the user can go back.
 //! 4. Finish: restart the controllers so that the level can rise, and the registries. This cannot be undone.
 //!
-//! A release is a directory or URL with Wharf's packages. `shell.call` runs a function of `actions.sh` on a
+//! `--from` is a directory or URL with Wharf's packages. `shell.call` runs a function of `actions.sh` on a
 //! machine, and `facts` are what the machine has reported about itself.
 
 mod health;
@@ -84,13 +84,13 @@ pub async fn upgrade(client: &Client, args: &Upgrade, cluster: &dyn ClusterSteps
             health::restart_guarded(client, machine, &["upgrade_programs", &package.name, version, &level])
                 .await;
         restarted.map_err(|failure| {
-            advise(failure, "The upgrade has stopped. To continue, run it again. To go back, run it with the previous release in --from")
+            advise(failure, "The upgrade has stopped. To continue, run it again. To go back, run it with the previous packages in --from")
         })?;
     }
     if args.no_finish {
         return print_line(&format!(
             "controllers and agents run version {version}; to finish, run this command without --no-finish, or go back with the \
-             previous release in --from"
+             previous packages in --from"
         ));
     }
     finish(client, finishing).await.map_err(|failure| {
@@ -112,7 +112,7 @@ async fn prepare(client: &Client, args: &Upgrade, release: &Release) -> Result<(
         let first = &steps[0].package.name;
         let second = &other.package.name;
         return Err(Failure::failed(format!(
-            "the release has two versions, {first} and {second}; list only one in SHA256SUMS"
+            "the packages have two versions, {first} and {second}; list only one in SHA256SUMS"
         )));
     }
     steps.iter().try_for_each(|step| step.check_upgraded_node(&members))?;
@@ -231,7 +231,7 @@ impl Step {
             Some(node) if is_upgraded && node.state() != Some(NodeState::Ready) => {
                 Err(Failure::failed(format!(
                     "{}: its node is not ready with the new version; repair it ({}), or go back to the \
-                     previous release",
+                     previous version",
                     shell.name,
                     advise_wharf(["doctor", &shell.name])
                 )))

@@ -268,7 +268,7 @@ Examples:
     ///
     /// Shows a plan, backs up the cluster, and restarts a controller only while all others are healthy. No
     /// container stops. The command stops at the first trouble, and continues when you run it again. Until
-    /// its last step, you can go back: run it with the previous release.
+    /// its last step, you can go back: run it with the previous packages.
     Upgrade(super::Upgrade),
     /// Check the cluster or machines, and suggest corrections
     ///

@@ -57,7 +57,7 @@ pub struct AddMachines {
     /// Only tell the cluster the new address of this machine, without SSH
     #[arg(long, conflicts_with_all = ["machines", "controllers", "restore"])]
     pub local: bool,
-    /// Release to install: a directory on this computer, or a URL that the machines can reach
+    /// Packages to install: a directory on this computer, or a URL that the machines can reach
     #[arg(long, env = "WHARF_RELEASE", value_name = "DIR|URL", default_value = PUBLISHED_RELEASE)]
     pub from: Option<String>,
     /// Address at which other machines reach a new or moved one; once for each machine, in their order
@@ -81,7 +81,7 @@ pub struct AddMachines {
 
 #[derive(Debug, Args)]
 pub struct JoinCommand {
-    /// Release to install: a URL, or a directory on the machine
+    /// Packages to install: a URL, or a directory on the machine
     #[arg(long, env = "WHARF_RELEASE", value_name = "DIR|URL", default_value = PUBLISHED_RELEASE,
           required = PUBLISHED_RELEASE.is_none())]
     pub from: String,
@@ -115,11 +115,11 @@ pub struct RemoveMachine {
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  wharf upgrade --from releases/new
-  wharf upgrade --from releases/new --no-finish    Try the new version first
-  wharf upgrade --from releases/old                Go back")]
+  wharf upgrade --from wharf-new
+  wharf upgrade --from wharf-new --no-finish    Try the new version first
+  wharf upgrade --from wharf-old                Go back")]
 pub struct Upgrade {
-    /// Release to install: a directory on this computer, or a URL that the machines can reach
+    /// Packages to install: a directory on this computer, or a URL that the machines can reach
     #[arg(long, env = "WHARF_RELEASE", value_name = "DIR|URL", default_value = PUBLISHED_RELEASE,
           required = PUBLISHED_RELEASE.is_none())]
     pub from: String,

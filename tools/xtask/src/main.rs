@@ -44,7 +44,11 @@ const CHORES: [(&str, &str, Work); 17] = [
     ("emulate", "run a command under another kernel: COMMAND (root)", Work::Script("tools/scripts/emulate")),
     ("package", "build the packages (root)", Work::Script("deploy/package")),
     ("release", "build the packages for all platforms (root)", Work::Script("deploy/release")),
-    ("test-arm64", "test a release with an emulated node (root)", Work::Script("tools/scripts/test-arm64")),
+    (
+        "test-arm64",
+        "test the packages with an emulated node (root)",
+        Work::Script("tools/scripts/test-arm64"),
+    ),
     (
         "test-cgroup2",
         "test the quickstart and clusters under cgroup v2, in QEMU (root)",

@@ -29,10 +29,10 @@ pub(super) fn find_work(facts: &Facts, version: &str) -> Result<Work> {
     if is_downgrade && facts.get("upgraded_from") != version {
         match facts.get("upgraded_from") {
             "" | "unknown" => bail!(
-                "it has the newer version {installed}, and can go back only during an upgrade; use a newer release"
+                "it has the newer version {installed}, and can go back only during an upgrade; use newer packages"
             ),
             previous => bail!(
-                "it has the newer version {installed}, and can go back only to {previous}; use that release"
+                "it has the newer version {installed}, and can go back only to {previous}; use the packages of that version"
             ),
         }
     }
