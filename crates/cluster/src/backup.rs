@@ -24,7 +24,7 @@ pub use cluster_repository::{
     REGISTRY_TAG, SET_REPOSITORY_COMMAND, STATE_FILE, STATE_TAG, Section, find_due_state_backup,
     locate_repository,
 };
-pub use coverage::describe_data_without_backup;
+pub use coverage::{BackupPlace, describe_data_without_backup, find_backup_place};
 pub(crate) use defaults::{Coverage, Omission, assess_coverage, list_chosen_by_admin};
 pub use defaults::{
     NIGHTLY_SCHEDULE, add_saved_together, choose_default_backups, find_backup_policy, find_default_start,
@@ -42,7 +42,7 @@ pub use origin::{
 };
 pub use points::{VolumePoint, list_volume_points};
 pub use repository::Repository;
-pub use restic_errors::{reports_missing_repository, reports_unknown_format, retries_missing_bucket};
+pub use restic_errors::{explain_restic_error, reports_missing_repository, retries_missing_bucket};
 pub use retention::find_expired;
 
 use crate::{

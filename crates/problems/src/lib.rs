@@ -47,6 +47,7 @@ mod missing_data;
 mod notices;
 mod older_clients;
 mod past;
+mod pause_notices;
 mod points;
 mod problem;
 mod programs;
@@ -94,8 +95,9 @@ pub use machines::{
     find_incomplete_adoption, find_node_problem, warn_about_volume_data,
 };
 pub use missing_data::find_missing_data_problem;
-pub use notices::{is_saved_elsewhere, list_notices};
+pub use notices::list_notices;
 pub use past::{MAX_PAST_PROBLEMS, PastProblems};
+pub use pause_notices::PAUSE_NOTICE;
 pub use points::{explain_point, find_long_migration, find_return_problem, is_excused_by_point};
 pub use problem::{Work, find_logged_task, may_read, may_read_details, select_problems, split_consequences};
 pub use programs::list_needed_programs;

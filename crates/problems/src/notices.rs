@@ -2,7 +2,7 @@
 
 use wharf_cluster::{
     access::{Action, Rights, find_volume_owner},
-    backup::{SET_REPOSITORY_COMMAND, find_backup_policy, locate_repository},
+    backup::{BackupPlace, SET_REPOSITORY_COMMAND, find_backup_place, find_backup_policy, locate_repository},
     model::{DataId, NoticeKind, Volume},
     notices,
     state::State,
@@ -12,6 +12,7 @@ use wharf_proto::v1::{Notice, Remedy};
 use crate::{
     adoption_notices::list_adoption_notices,
     backup_notices::list_repository_notices,
+    pause_notices::list_pause_notices,
     problem::{advise, advise_constant},
 };
 
@@ -47,7 +48,12 @@ pub fn list_notices(state: &State, rights: &Rights, stack: &str) -> Vec<Notice> 
     let is_whole_cluster = rights.is_admin() && stack.is_empty();
     let of_repository = if is_whole_cluster { list_repository_notices(state) } else { Vec::new() };
     let of_adoptions = if rights.is_admin() { list_adoption_notices(state, stack) } else { Vec::new() };
-    of_repository.into_iter().chain(of_adoptions).chain(of_data).collect()
+    list_pause_notices(state, rights, stack)
+        .into_iter()
+        .chain(of_repository)
+        .chain(of_adoptions)
+        .chain(of_data)
+        .collect()
 }
 
 /// Returns the remedies for data without a backup: a repository for the cluster, and a backup of each volume
@@ -59,8 +65,9 @@ fn advise_first_backups(state: &State, rights: &Rights, stack: &str) -> Vec<Reme
         (stack.is_empty() || owner == stack)
             && rights.allows(Action::Deploy, owner)
             && is_ready
-            && locate_backups(state, volume).is_some()
-            && (volume.backups.last_good.is_none() || is_saved_elsewhere(state, volume))
+            && find_backup_policy(state, volume)
+                .is_some_and(|policy| locate_repository(state, &policy, &volume.name).is_some())
+            && (volume.backups.last_good.is_none() || find_backup_place(state, volume) != BackupPlace::Here)
     };
     let backups = state
         .volumes()
@@ -70,18 +77,4 @@ fn advise_first_backups(state: &State, rights: &Rights, stack: &str) -> Vec<Reme
     let lacks_repository = rights.is_admin() && state.cluster_repository().is_none();
     let setup = lacks_repository.then(|| advise_constant("To choose a repository:", SET_REPOSITORY_COMMAND));
     setup.into_iter().chain(backups).collect()
-}
-
-fn locate_backups(state: &State, volume: &Volume) -> Option<String> {
-    let policy = find_backup_policy(state, volume)?;
-    locate_repository(state, &policy, &volume.name)
-}
-
-/// Returns whether the last backup of a volume is in another repository than the one that it has now.
-#[must_use]
-pub fn is_saved_elsewhere(state: &State, volume: &Volume) -> bool {
-    volume.backups.repositories.first().is_some_and(|last| {
-        locate_backups(state, volume)
-            .is_some_and(|present| present.trim_end_matches('/') != last.trim_end_matches('/'))
-    })
 }

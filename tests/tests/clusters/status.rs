@@ -3,6 +3,7 @@
 
 use std::{
     fs,
+    os::unix::fs::PermissionsExt,
     process::Command,
     time::{Duration, Instant},
 };
@@ -286,4 +287,34 @@ fn check_hanging_site(cluster: &Cluster) {
     run_remedy(cluster, &problem, "wharf restart");
     let visit = || (cluster.fetch_route(0, "http://site.test/", &[]).ok(), cluster.list_problems());
     wait_until("it ends", 120, visit, |(_, all)| !all.iter().any(|problem| has_id(problem, "route-errors")));
+}
+
+#[test]
+fn a_paused_task_and_a_boot_after_which_no_container_starts_are_not_all_right() {
+    let mut cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
+    let broken = cluster.path("broken");
+    let script = format!(
+        "#!/bin/sh\ntest -e {broken} && echo no containers >&2 && exit 1\nexec /usr/sbin/runc \"$@\"\n"
+    );
+    let runtime = cluster.write_file("runtime", &script);
+    fs::set_permissions(&runtime, fs::Permissions::from_mode(0o755)).expect("the mode can be set");
+    cluster.kill_agent(0);
+    cluster.set_agent_args(&["--runtime", &format!("own={runtime}"), "--default-runtime", "own"]);
+    cluster.start_agent(0);
+    cluster.wait_until_nodes_are_ready();
+    cluster.apply(&wharf_tests::stack::sleeper(&import_busybox(&cluster, "1"), 1));
+
+    cluster.run_line("pause idle/sleeper");
+    cluster.wait_for_output("status", &["nothing has failed, but tasks are paused"]);
+    let notice = cluster.read_json(&["status"])["notices"][0].take();
+    run_remedy(&cluster, &notice, "wharf unpause idle/sleeper.1");
+    cluster.wait_for_output("status", &["everything is all right"]);
+
+    cluster.cut_power(0);
+    fs::write(&broken, "").expect("a file can be written");
+    cluster.restore_power(0);
+    cluster.wait_until_nodes_are_ready();
+    let booted = Instant::now();
+    wait_for_problem(&cluster, "service-failing:idle/sleeper", "no containers");
+    assert!(booted.elapsed() < Duration::from_secs(30), "{}", cluster.run_line("events"));
 }

@@ -11,9 +11,10 @@ use std::time::Duration;
 use anyhow::{Result, anyhow, bail};
 use nix::sys::signal::Signal;
 use tokio::process::Command;
-use wharf_cluster::backup::{Repository, reports_missing_repository, reports_unknown_format};
+use wharf_cluster::backup::{Repository, explain_restic_error, reports_missing_repository};
 use wharf_proto::v1::OpenRepository;
 
+use super::INCOMPLETE;
 use super::confinement::Confinement;
 use super::supervision::{Ending, supervise};
 use crate::volumes::progress::Progress;
@@ -151,7 +152,7 @@ impl Launcher {
                 io::ErrorKind::NotFound => {
                     "backups need the program restic: install it on the node".to_owned()
                 }
-                io::ErrorKind::TimedOut => format!("restic {name}: {}", summarize(&error.to_string())),
+                io::ErrorKind::TimedOut => explain_restic_error(name, &summarize(&error.to_string())),
                 _ => format!("cannot run restic: {error}"),
             };
             ResticError { code: None, output: Vec::new(), message }
@@ -164,14 +165,14 @@ impl Launcher {
             return Ok(output.stdout);
         }
         let errors = summarize(&String::from_utf8_lossy(&output.stderr));
-        let reason = if reports_unknown_format(&errors) {
-            "this restic is too old for the repository: install version 0.14 or newer on the node".to_owned()
-        } else if errors.is_empty() {
-            output.status.to_string()
+        let message = if errors.is_empty() {
+            format!("restic {name}: {}", output.status)
+        } else if output.status.code() == Some(INCOMPLETE) {
+            // These errors are about the saved files, not about the storage.
+            format!("restic {name}: {errors}")
         } else {
-            explain_ssh_exit(errors)
+            explain_restic_error(name, &errors)
         };
-        let message = format!("restic {name}: {reason}");
         Err(ResticError { code: output.status.code(), output: output.stdout, message })
     }
 }
@@ -200,27 +201,4 @@ fn summarize(errors: &str) -> String {
     let words: Vec<&str> = errors.split_whitespace().filter(|word| *word != "Fatal:").collect();
     let line = words.join(" ");
     line.chars().skip(line.chars().count().saturating_sub(MAX_MESSAGE_CHARS)).collect()
-}
-
-/// Adds the cause and the next step to the error with which restic rejects the end of an SFTP session.
-fn explain_ssh_exit(errors: String) -> String {
-    if !errors.contains("Close: ssh command exited: exit status 255") {
-        return errors;
-    }
-    format!(
-        "{errors}; the SFTP server has closed the session without an exit status, which this restic needs: \
-         use the SFTP server of OpenSSH, or S3"
-    )
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_failed_close_blames_the_sftp_server() {
-        let is_explained = |errors: &str| explain_ssh_exit(errors.to_owned()).contains("OpenSSH");
-        assert!(is_explained("Close: ssh command exited: exit status 255"));
-        assert!(!is_explained("Load: ssh command exited: exit status 255"));
-    }
 }

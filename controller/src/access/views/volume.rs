@@ -8,13 +8,12 @@ use crate::core::Core;
 use std::collections::{BTreeMap, BTreeSet};
 use wharf_cluster::{
     access::{Rights, Subject, find_volume_owner},
-    backup::{find_backup_policy, has_default_backups},
+    backup::{BackupPlace, find_backup_place, find_backup_policy, has_default_backups},
     csi::plan_volume,
     directories::{list_companions, list_inner_volumes, list_nested_volumes},
     model,
     state::{KnownCopy, State, VolumeUsers},
 };
-use wharf_problems::is_saved_elsewhere;
 use wharf_proto::v1;
 
 impl View for v1::Volume {
@@ -30,7 +29,9 @@ impl View for v1::Volume {
         selected.map(move |volume| {
             let indexes = indexes.get_or_insert_with(|| Indexes::new(state));
             let is_nested = indexes.nested.contains(&*volume.name);
+            let place = find_backup_place(state, volume);
             let mut converted = v1::Volume {
+                has_backups_only_elsewhere: place == BackupPlace::AllElsewhere,
                 companions: list_tied_volumes(state, indexes, volume),
                 used_by: indexes.users.list_services(&volume.name).iter().map(ToString::to_string).collect(),
                 inner_volumes: if is_nested { list_inner_names(state, volume) } else { Vec::new() },
@@ -40,7 +41,7 @@ impl View for v1::Volume {
             };
             if let Some(last) = &mut converted.last_backup
                 && !last.id.is_empty()
-                && is_saved_elsewhere(state, volume)
+                && place != BackupPlace::Here
             {
                 let separator = if last.message.is_empty() { "" } else { "; " };
                 last.message = format!("in the previous repository{separator}{}", last.message);

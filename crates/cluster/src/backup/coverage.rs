@@ -37,9 +37,11 @@ pub fn describe_data_without_backup(state: &State, rights: &Rights, stack: &str)
             Coverage::Omitted(_) => {}
         }
     }
-    let elsewhere = state
-        .volumes()
-        .filter(|volume| has_backups_only_elsewhere(state, volume) && is_shown(find_volume_owner(volume)));
+    let elsewhere =
+        state.volumes().filter(|volume| !volume.removing && !lacks_backup(volume)).filter(|volume| {
+            find_backup_place(state, volume) == BackupPlace::AllElsewhere
+                && is_shown(find_volume_owner(volume))
+        });
     let elsewhere: Vec<String> = elsewhere.map(|volume| volume.name.to_string()).collect();
     // The cluster accepts a repository only together with a first backup of the state, so the state has a
     // backup if there is a repository. Only admins are told, and only in the hint for the whole cluster.
@@ -81,16 +83,30 @@ fn lacks_backup(volume: &Volume) -> bool {
         && !has_backup
 }
 
-/// Returns whether a volume has backups, but none in the repository that it declares now. A restore would not
-/// find them.
-fn has_backups_only_elsewhere(state: &State, volume: &Volume) -> bool {
+/// Place of a volume's backups. A restore finds only those in the repository that the volume has now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BackupPlace {
+    /// The last backup is in the present repository, or its place is unknown.
+    Here,
+    /// The last backup is in another repository, and earlier ones are in the present one.
+    LastElsewhere,
+    /// All backups are in other repositories.
+    AllElsewhere,
+}
+
+/// Compares the repositories of a volume's backups with the one that it has now.
+#[must_use]
+pub fn find_backup_place(state: &State, volume: &Volume) -> BackupPlace {
     // The list is empty without a backup, and if the results have not named their repository.
-    if volume.backups.repositories.is_empty() || volume.removing || lacks_backup(volume) {
-        return false;
-    }
+    let Some(last) = volume.backups.repositories.first() else { return BackupPlace::Here };
     let policy = find_backup_policy(state, volume);
-    let location = policy.and_then(|policy| locate_repository(state, &policy, &volume.name));
-    location.is_some_and(|location| !volume.had_backup_in(&location))
+    match policy.and_then(|policy| locate_repository(state, &policy, &volume.name)) {
+        Some(present) if !volume.had_backup_in(&present) => BackupPlace::AllElsewhere,
+        Some(present) if present.trim_end_matches('/') != last.trim_end_matches('/') => {
+            BackupPlace::LastElsewhere
+        }
+        _ => BackupPlace::Here,
+    }
 }
 
 /// Returns the writable bind mounts with data of the stacks for which `is_shown` is true, unless the backups

@@ -30,7 +30,7 @@ pub(crate) fn render_notices(notices: &[Notice], rights: &Rights) -> Markup {
         }
         @if !others.is_empty() {
             details #notices .card .notices {
-                summary { (count(others.len(), "notice")) " about data" }
+                summary { (count(others.len(), "notice")) }
                 (render_list(&others, rights))
             }
         }

@@ -184,7 +184,7 @@ pub(super) fn may_change(volume: &Volume, rights: &Rights) -> bool {
 pub(super) fn render_backup_actions(volume: &Volume, rights: &Rights) -> Markup {
     html! {
         @if may_change(volume, rights) {
-            @if volume.last_backup.is_some() {
+            @if volume.last_backup.is_some() && !volume.has_backups_only_elsewhere {
                 a href=(link("volume", "name", &volume.name)) aria-label={ "Restore " (volume.name) } { "Restore…" }
             }
             (render_backup_button(volume))

@@ -17,7 +17,7 @@ use crate::{
 use std::time::Duration;
 use wharf_client::{ErrorKind, problems::list_problems};
 use wharf_machines::redundancy::fetch_hint;
-use wharf_problems::{Severity, TypedProblem, split_consequences};
+use wharf_problems::{PAUSE_NOTICE, Severity, TypedProblem, split_consequences};
 use wharf_proto::v1::{GetRequest, Kind, Problem, Problems};
 use wharf_units::text::clean_output_line;
 
@@ -219,6 +219,9 @@ fn choose_ink(problem: &Problem) -> Ink {
 fn summarize(list: &Problems, start: &str) -> String {
     let worst = list.problems.first().map_or(Ink::Plain, choose_ink);
     let (ink, mut verdict) = match split_consequences(&list.problems).len() {
+        0 if list.incomplete.is_empty() && list.notices.iter().any(|notice| notice.kind == PAUSE_NOTICE) => {
+            (Ink::Yellow, "nothing has failed, but tasks are paused".to_owned())
+        }
         0 if list.incomplete.is_empty() => (Ink::Green, "everything is all right".to_owned()),
         0 => (worst, "no problem is known".to_owned()),
         1 => (worst, "1 problem needs attention".to_owned()),

@@ -120,11 +120,12 @@ def set_up_backups(console):
     console.shows("#unsaved", re.compile("To save blog_data:.*Back up now", re.S))
     expect(page.locator("#unsaved")).not_to_contain_text("Set up backups")
     console.confirm("Back up now", within="#unsaved")
-    console.shows("#volumes", "saved")
+    console.shows("#volumes", re.compile("saved.*Restore…", re.S))
     os.mkdir(f"{DIRECTORY}/moved")
     wharf("backup", "--repository", f"{DIRECTORY}/moved", "--password-file", f"{DIRECTORY}/password.txt")
     console.open("stack?name=blog&tab=data")
     console.shows("#volumes", "in the previous repository")
+    expect(page.locator("#volumes")).not_to_contain_text("Restore…")
     console.shows("#unsaved", "Back up now")
 
 
