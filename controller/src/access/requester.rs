@@ -74,6 +74,7 @@ impl Requester<'_> {
         let previous = name.and_then(|name| state.service_named(name)).map(|service| &*service.spec);
         record_author(state, self.rights, previous, spec, update);
         spec.template.container.joins_ingress = needs_ingress(state, spec, networks);
+        spec.lower_to(state.level());
         let assigned = assign_socket_account(state, (self.account, self.rights), previous, spec, update);
         assigned.map_err(|refusal| Status::invalid_argument(refusal.0))
     }

@@ -38,8 +38,7 @@ use wharf_cluster::{
     command::Command,
     data_effects::{DeclaredVolumes, apply_command, list_images_to_read},
     image_updates::{
-        create_check_result, create_update, find_data_obstacle, find_due_image, is_check_due,
-        list_volumes_to_back_up,
+        create_update, find_data_obstacle, find_due_image, is_check_due, list_volumes_to_back_up,
     },
     model::{ImageCheckResult, Service},
     state::{Rejection, State},
@@ -129,7 +128,7 @@ impl Job {
         // The permit limits only the requests to registries, and not the backups and the update.
         drop(permit);
         let check_result = match found {
-            Ok(findings) => create_check_result(&core.published.state(), findings),
+            Ok(findings) => ImageCheckResult::Examined(Box::new(findings)),
             Err(error) => ImageCheckResult::Unanswered(shorten(&error)),
         };
         let result = match self.record(check_result).await {

@@ -17,9 +17,7 @@ mod restic_errors;
 mod retention;
 
 pub use crate::state::describe_pause;
-pub use checks::{
-    DueCheck, UntriedDirectory, find_due_checks, is_repository_known, list_untried_directories,
-};
+pub use checks::{DueCheck, UntriedDirectory, is_repository_known, list_untried_directories};
 pub use cluster_repository::{
     REGISTRY_TAG, SET_REPOSITORY_COMMAND, STATE_FILE, STATE_TAG, Section, find_due_state_backup,
     locate_repository,
@@ -36,6 +34,7 @@ pub use labels::{
     BackupCommand, CommandTime, choose_copy_mode, find_commands, find_service_without_task,
     list_services_to_keep_awake,
 };
+pub use legacy::find_due_checks;
 pub use node_paths::{check_backup_permit, check_path_permit, check_scheduled_path, has_other_writer};
 pub use origin::{
     StoredBackup, format_backup_owner, list_cluster_names, list_inherited_names, parse_backup_owner,

@@ -22,12 +22,10 @@
 
 use crate::{
     command::Command,
-    handlers::check_automatic_rollback,
     ids::Timestamp,
-    level::Level,
     model::{Canary, CanaryVerdict, Mode, Service, TaskState},
     planted_bugs::{self, Bug},
-    releases::{RollbackObstacle, plan_automatic_rollback},
+    releases::{RollbackObstacle, plan_canary_rollback},
     routing::read_declarations,
     state::State,
 };
@@ -111,17 +109,13 @@ pub fn judge(state: &State, service: &Service, measured: &Measurements, now: Tim
     let (mut verdict, mut message) = decide(state, service, service.spec.canary.as_ref()?, measured, now);
     // A failed canary is rolled back in the name of its author, who may lack the rights for the earlier
     // version.
-    let planned = if verdict != CanaryVerdict::Failed {
-        Ok(None)
-    } else if state.level() < Level::RELEASES {
-        let checked = check_automatic_rollback(state, service, rollout.from);
-        checked.map(|()| None).map_err(|refusal| RollbackObstacle::Refused(refusal.to_string()))
+    let planned = if verdict == CanaryVerdict::Failed {
+        plan_canary_rollback(state, service, rollout.from, &message)
     } else {
-        let planned = plan_automatic_rollback(state, service, &message);
-        planned.and_then(|rollback| rollback.map(Some).ok_or(RollbackObstacle::AlreadyUndone))
+        Ok(None)
     };
     let rollback = planned.unwrap_or_else(|obstacle| {
-        let lacks_earlier_version = obstacle.lacks_earlier_version(state);
+        let lacks_earlier_version = obstacle == RollbackObstacle::NoEarlierVersion;
         verdict = if lacks_earlier_version { CanaryVerdict::NoEarlierVersion } else { CanaryVerdict::Stuck };
         message = format!("{message}; {obstacle}");
         None

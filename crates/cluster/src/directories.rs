@@ -171,10 +171,9 @@ pub fn arrange(state: &State, stack: &str, uses: &[PathUse<'_>]) -> Arrangement 
         spec.binding = if has_origin { Binding::AtStart } else { choose_binding(path, users, spec.binding) };
         // An existing volume does not get the mark, so that an unchanged project changes nothing after an
         // upgrade.
-        let may_be_marked = match state.volume(name) {
-            Some(volume) => volume.spec.directory.as_ref().is_some_and(|known| known.is_file),
-            None => state.level() >= crate::level::Level::PROJECT_FILE_VOLUMES,
-        };
+        let may_be_marked = state
+            .volume(name)
+            .is_none_or(|volume| volume.spec.directory.as_ref().is_some_and(|known| known.is_file));
         spec.is_file = may_be_marked && users.iter().all(|used| used.is_file && used.source == path.as_str());
     }
     arrangement.form_groups(&users_by_path);

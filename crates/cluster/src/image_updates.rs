@@ -25,9 +25,7 @@ mod named_versions;
 mod outdated;
 
 pub use advice::Advice;
-pub use choice::{
-    ImageVariant, Question, RegistryAnswers, Variants, choose_images, create_check_result, list_platforms,
-};
+pub use choice::{ImageVariant, Question, RegistryAnswers, Variants, choose_images, list_platforms};
 pub use databases::{describe_major_upgrade, hides_major_version};
 pub use kept_images::keep_followed_images;
 pub use named_versions::find_named_version;
@@ -214,12 +212,7 @@ pub fn find_data_obstacle(
         let text = effect.describe(state, &|other| other == stack);
         Some(format!("the update would change the data of {service}: {text}"))
     })?;
-    let reason = reason.chars().take(MAX_OBSTACLE_LENGTH).collect();
-    Some(if state.level() >= Level::GUARDED_IMAGE_UPDATES {
-        ImageCheckResult::Stopped(reason)
-    } else {
-        ImageCheckResult::Postponed(reason)
-    })
+    Some(ImageCheckResult::Stopped(reason.chars().take(MAX_OBSTACLE_LENGTH).collect()))
 }
 
 /// Returns the image names whose digests a check asks the registry for, the best first. `tags` are the tags

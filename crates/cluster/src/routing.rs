@@ -16,6 +16,7 @@
 //! * `updates`: what a plan says about updates that would fail requests
 //! * `console`: the route of the console's host name; [`addresses`]: the DNS records of host names
 //! * [`certificates`]: the certificates that routes need; `notes`: what a plan says about routes
+//! * `legacy`: what older feature levels lack
 
 pub mod addresses;
 mod barriers;
@@ -26,6 +27,7 @@ mod drain;
 mod entry_points;
 mod handshakes;
 mod helpers;
+mod legacy;
 mod middlewares;
 mod notes;
 mod ports;
@@ -49,7 +51,6 @@ use crate::{
     command::Command,
     event::Event,
     ids::{NodeId, ServiceId},
-    level::Level,
     model::{FileKind, ProxyRecord, ServiceName, ServiceSpec, Task},
     state::State,
 };
@@ -102,12 +103,8 @@ pub struct RouteSource {
 }
 
 impl Routing {
-    /// Derives the routes of a state. There are none before feature level 5, which introduced the proxies.
-    #[must_use]
-    pub fn derive(state: &State) -> Routing {
-        if state.level() < Level::ROUTES {
-            return Routing::default();
-        }
+    /// Builds the routes of a state, for [`Routing::derive`].
+    fn build(state: &State) -> Routing {
         let mut routing = builder::build(state);
         routing.add_console(state);
         if !routing.table.routes.is_empty() {

@@ -156,19 +156,18 @@ impl Scaler {
                 .last_request
                 .is_some_and(|at| now.duration_since(at) <= policy.cooldown.to_duration());
             // Users are told why a service that could sleep is awake. If nothing needs the service and it has
-            // an obstacle, that obstacle is the explanation already. Feature level 7 has added
-            // `awake_reason`.
+            // an obstacle, that obstacle is the explanation already.
             let is_explained_by_obstacle = wake_reason.is_none() && !has_recent_request && obstacle.is_some();
             let is_kept_awake = can_sleep && observation.replicas > 0;
-            let awake_reason =
-                if is_kept_awake && !is_explained_by_obstacle && state.level() >= Level::SCALING_EXPLANATIONS
-                {
-                    describe_wakefulness(service, wake_reason.as_ref(), has_recent_request)
-                } else {
-                    String::new()
-                };
-            if service.scaling.obstacle != obstacle || service.scaling.awake_reason != awake_reason {
-                commands.push(Command::ExplainScaling { service: service.id, obstacle, awake_reason });
+            let awake_reason = if is_kept_awake && !is_explained_by_obstacle {
+                describe_wakefulness(service, wake_reason.as_ref(), has_recent_request)
+            } else {
+                String::new()
+            };
+            let explanation = Command::ExplainScaling { service: service.id, obstacle, awake_reason }
+                .lower_to(state.level());
+            if derive_events(state, &explanation).is_ok_and(|events| !events.is_empty()) {
+                commands.push(explanation);
             }
             self.services.insert(service.id, observation);
         }

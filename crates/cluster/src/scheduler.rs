@@ -88,8 +88,7 @@ pub struct UnplacedGroup {
     pub tasks: Vec<TaskId>,
     /// Reason, with the number of nodes that each filter rejected.
     pub reason: Arc<str>,
-    /// True if the tasks only wait for another service. Always false before feature level 6, which cannot
-    /// store that.
+    /// True if the tasks only wait for another service.
     pub is_wait: bool,
     /// True if the reason has to be proposed: the state does not contain it yet, or a task is still `new` and
     /// becomes `pending` when the reason is stored.
@@ -192,6 +191,9 @@ pub fn schedule(state: &State) -> Decisions {
     defer_for_pre_start(state, &groups, &mut decisions.placed);
     decisions.taking_volumes =
         decisions.placed.extract_if(.., |(task, _)| state.has_waiting_volumes(*task)).collect();
+    for unplaced in &mut decisions.unplaced {
+        unplaced.lower_to(state.level());
+    }
     obsolete_reasons.extend(decisions.obsolete_reasons.drain(..));
     decisions.obsolete_reasons = obsolete_reasons.into_iter().collect();
     decisions

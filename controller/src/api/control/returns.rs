@@ -12,7 +12,6 @@ use wharf_cluster::{
     access::{Action, Privilege, Refusal, Rights, check_privilege, find_volume_owner, record_undo_author},
     backup::check_path_permit,
     command::Rollback,
-    level::Level,
     model::{DataId, ReleaseOrigin},
     releases::{
         list_kept_by_plan,
@@ -93,8 +92,9 @@ pub(super) async fn create_plan(
 
 /// Lets an undo go without a restore point, if the user has asked for that.
 pub(super) fn skip_point_if(is_asked: bool, state: &State, rollback: &mut Rollback) {
-    if is_asked && state.level() >= Level::RESTORE_POINTS {
+    if is_asked {
         rollback.spec.skip_point();
+        rollback.spec.lower_to(state.level());
     }
 }
 

@@ -12,9 +12,9 @@ use super::{
     delivery::{ENCRYPTION_CONTEXT, check_settings},
 };
 use crate::{
-    access::{Call, audit::is_enabled, write},
+    access::{Call, write},
     base::clock,
-    core::{Core, propose::WriteError},
+    core::{Core, legacy::check_level},
 };
 use wharf_cluster::{
     command::Command,
@@ -141,9 +141,7 @@ impl AuditApi for AuditService {
         request: Request<ReadAuditRequest>,
     ) -> Result<Response<Self::ReadAuditStream>, Status> {
         let state = self.core.read_latest().await?.state;
-        if !is_enabled(&state) {
-            return Err(WriteError::Level { needed: Level::AUDIT_LOG, cluster: state.level() }.into());
-        }
+        check_level(&state, Level::AUDIT_LOG)?;
         let (client, stream) = mpsc::channel(2);
         let core = self.core.clone();
         tokio::spawn(async move { send_entries(&core, request.into_inner(), &client).await });

@@ -18,7 +18,6 @@ use crate::{
 use wharf_cluster::{
     command::Command,
     ids::Timestamp,
-    level::Level,
     model::{AccessKind, AccessValue, Account, AccountKind, AccountSecret, Provider},
     state::{Rejection, State},
 };
@@ -220,22 +219,23 @@ async fn store_account(
         Some(stored) if stored <= new_expiry && new_expiry <= stored.plus(tolerance) => stored,
         _ => new_expiry,
     };
-    let account = Account {
+    let mut account = Account {
         id: id.clone(),
         kind: AccountKind::Login,
         grants: applicant.grants.clone(),
         groups: applicant.groups.clone(),
         expires: Some(expires),
         // A login has no secret. This field identifies the holder instead, and lets `check_issue_time` refuse
-        // older tokens of a person. The time can be stored from feature level 6 on.
+        // older tokens of a person.
         secret: Some(AccountSecret {
             hash: applicant.subject.clone(),
             expires: None,
-            issued: (!provider.is_for_jobs && state.level() >= Level::LOGIN_ISSUE_TIMES).then_some(issued),
+            issued: (!provider.is_for_jobs).then_some(issued),
         }),
         provider: provider_name.to_owned(),
         addresses: Vec::new(),
     };
+    account.lower_to(state.level());
     if existing.is_some_and(|(_, existing)| *existing == account) {
         return Ok(id);
     }

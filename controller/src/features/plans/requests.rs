@@ -21,7 +21,6 @@ use wharf_cluster::{
     access::{SocketUpdate, record_backup_authors, share_declared_networks},
     command::Command,
     image_updates::keep_followed_images,
-    level::Level,
     model::{RUN_STACK, ServiceName, StackSpec},
     releases::keep_base_images,
     state::State,
@@ -134,8 +133,8 @@ impl SpecRequest {
         let inactive_services = std::mem::take(&mut self.inactive_services);
         let hides_pins = self.spec.as_ref().is_some_and(|spec| !spec.tells_pins);
         let mut spec = convert_request(requester, state, self)?;
-        spec.is_update = !has_full_spec && state.level() >= Level::MARKED_UPDATES;
-        spec.hides_pins = hides_pins && state.level() >= Level::PINNED_IMAGES;
+        spec.is_update = !has_full_spec;
+        spec.hides_pins = hides_pins;
         if has_full_spec {
             let stopped =
                 state.list_stopped_services(&spec.name).map(|service| service.name.service.to_string());
@@ -160,9 +159,10 @@ impl SpecRequest {
         record_backup_authors(state, requester.rights, &mut spec);
         requester.vault.encode_stack_contents(state, &mut spec)?;
         project.set_version(&mut spec);
-        if skips_point && state.level() >= Level::RESTORE_POINTS {
+        if skips_point {
             spec.skip_point();
         }
+        spec.lower_to(state.level());
         Ok(RequestedStack { spec, followed_images, notes })
     }
 }

@@ -216,14 +216,8 @@ impl<'a> Staging<'a> {
             let binding = if needs_node { Binding::AtStart } else { directory.binding };
             declared.directory = Some((&DirectorySpec { binding, ..directory.clone() }).into());
         }
-        for (inner, outer) in share_backups(spec, arrangement, self.contents.state.level()) {
-            let user = binds.iter().find(|bind| find_inner_path(&bind.offer.source, &inner.source).is_some());
-            let text =
-                format!("the backups of volume {outer} lack {}, because it is used in place", inner.source);
-            if let Some(bind) = user {
-                self.staged.warn_about_data(&bind.offer.service, text);
-            }
-        }
+        let omitted = self.omit_inner_backups(spec, binds, arrangement);
+        share_backups(spec, arrangement, &omitted);
     }
 
     /// Returns whether a mount that a guess has made read-only remains read-only. An upgrade must not restart
@@ -511,27 +505,17 @@ fn check_declaration(spec: &v1::StackSpec, mount: &DirectoryMount) -> Result<(),
 
 /// Copies the backup settings of each directory to the volumes within it, unless these have their own,
 /// because containers see all of them as one directory.
-///
-/// At an older feature `level`, a volume that is used in place cannot have backups. Returns the mounts of
-/// such volumes, each with the name of the volume around it.
-fn share_backups(
-    spec: &mut v1::StackSpec,
-    arrangement: &Arrangement,
-    level: Level,
-) -> Vec<(DirectoryMount, String)> {
-    let mut omitted = Vec::new();
+/// The `omitted` volumes get none.
+fn share_backups(spec: &mut v1::StackSpec, arrangement: &Arrangement, omitted: &[String]) {
     // In reverse order, inner directories come first, so a volume gets the settings of its nearest parent.
     for (name, directory) in arrangement.list_volumes().rev() {
         let Some(backup) = spec.volumes.get(name).and_then(|volume| volume.backup.clone()) else { continue };
         for (_, inner) in arrangement.list_inner(&directory.path) {
-            if inner.is_in_place && level < Level::NODE_PATH_BACKUPS {
-                omitted.push((inner, name.to_owned()));
-            } else {
+            if !omitted.contains(&inner.volume) {
                 spec.volumes.entry(inner.volume).or_default().backup.get_or_insert_with(|| backup.clone());
             }
         }
     }
-    omitted
 }
 
 /// Returns the version of the read-only files that a mount has now, unless the Compose file chooses its

@@ -16,10 +16,9 @@ use std::{
 use prost::Message;
 use tonic::Status;
 
-use super::{contents::Contents, existing_data::is_within_data};
+use super::{contents::Contents, existing_data::is_within_data, legacy_mounts::lower_entries};
 use wharf_cluster::{
     diff::{Difference, DifferenceKind},
-    level::Level,
     model::ProjectContent,
 };
 use wharf_proto::v1::{ProjectEntry, ProjectListing, project_entry::Kind};
@@ -134,13 +133,7 @@ impl<'a> Versions<'a> {
     /// Builds the listing that is stored for the files `tree`, which replace the files `before`. Returns its
     /// version.
     fn add_new_version(&mut self, before: &ProjectListing, tree: &ProjectListing) -> Result<String, Status> {
-        let entries = if self.contents.state.level() < Level::PROJECT_DIRECTORIES {
-            // Older controllers store no owners and times. All controllers must compute the same version for
-            // the same files, so leave them out here too.
-            tree.entries.iter().map(remove_details).collect()
-        } else {
-            add_times(before, tree, self.now)
-        };
+        let entries = lower_entries(add_times(before, tree, self.now), self.contents.state.level());
         // Only the listing of a whole project has a layout, which tells how the project was loaded.
         let listing = ProjectListing { entries, layout: None };
         listing.check()?;
@@ -176,10 +169,10 @@ impl<'a> Versions<'a> {
         chunk_ids.sort();
         chunk_ids.dedup();
         let mut encrypted = contents.seal(&version, &encoded, chunk_ids)?;
-        if contents.state.level() >= wharf_cluster::level::Level::DATA_RECORDS
-            && let Some(outline) = super::last_apply::create_outline(listing)
-        {
-            Arc::make_mut(&mut encrypted).outline = contents.seal_outline(&outline)?;
+        if let Some(outline) = super::last_apply::create_outline(listing) {
+            let content = Arc::make_mut(&mut encrypted);
+            content.outline = contents.seal_outline(&outline)?;
+            content.lower_to(contents.state.level());
         }
         self.new.listings.insert(version.clone(), encrypted);
         Ok(version)

@@ -24,7 +24,11 @@ use super::{
     agent_job::{AgentJob, find_step_failure},
     locks::{Resource, ResourceGuard},
 };
-use crate::{core::Core, features::scaling::Lease, leader::dispatcher::Sessions};
+use crate::{
+    core::{Core, legacy::ignore_unsupported},
+    features::scaling::Lease,
+    leader::dispatcher::Sessions,
+};
 use wharf_cluster::{
     access::Rights,
     backup::{
@@ -32,7 +36,6 @@ use wharf_cluster::{
     },
     command::Command,
     ids::{NodeId, ServiceId},
-    level::Level,
     model::{DataId, NodeState, PointData, TaskState, UnfinishedWork},
     scaling::Purpose,
     sleep::is_about_to_run,
@@ -269,16 +272,13 @@ impl Job {
 
     /// Records whose commands after the copy of a volume are left, so that the next leader would run them.
     pub(super) async fn record_commands(&self, volume: &str) -> Result<()> {
-        if self.core.published.state().level() < Level::UNFINISHED_VOLUME_JOBS {
-            return Ok(());
-        }
         let services: Vec<ServiceId> = {
             let pending = self.pending_commands.lock();
             pending.iter().filter(|(_, other)| other.name == volume).map(|(service, _)| *service).collect()
         };
         let work = (!services.is_empty()).then(|| Arc::new(UnfinishedWork::Commands(services)));
         let command = Command::RecordUnfinishedWork { volumes: vec![(volume.to_owned(), work)] };
-        self.core.proposer.propose_with_retry(command).await?;
+        ignore_unsupported(self.core.proposer.propose_with_retry(command).await)?;
         Ok(())
     }
 

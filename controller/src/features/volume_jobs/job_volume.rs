@@ -8,7 +8,7 @@ use std::sync::Arc;
 use anyhow::{Context, Result, anyhow, bail};
 
 use super::{locks::Resource, repositories::Access};
-use crate::core::Core;
+use crate::core::{Core, legacy::LevelNeed};
 use wharf_cluster::{
     access::{Rights, Subject, check_backup_policy},
     backup::{
@@ -17,7 +17,6 @@ use wharf_cluster::{
     },
     command::Command,
     ids::NodeId,
-    level::Level,
     model::{BackupPolicy, ClusterRepository, CopyMode, RUN_STACK, Volume},
     state::State,
 };
@@ -53,9 +52,13 @@ pub(crate) struct JobVolume {
     pub(crate) former_stack: Option<Arc<str>>,
 }
 
-/// Returns whether nodes can copy a volume at the cluster's feature level.
-fn can_copy(state: &State, volume: &Volume) -> bool {
-    volume.spec.is_directory() || (volume.spec.can_be_copied() && state.level() >= Level::NODE_PATH_BACKUPS)
+/// Checks that the cluster's feature level allows copies of a volume that can be copied.
+fn check_copy_level(state: &State, volume: &Volume) -> Result<(), LevelNeed> {
+    if volume.spec.is_directory() {
+        Ok(())
+    } else {
+        LevelNeed::NodePathCopies(volume.name.to_string()).check(state)
+    }
 }
 
 impl JobVolume {
@@ -79,12 +82,7 @@ impl JobVolume {
                 "volume {name} has a driver or driver_opts: use the tools of the storage that has its data"
             );
         }
-        if !can_copy(state, volume) {
-            bail!(
-                "copies of volume {name} need feature level {}: upgrade all controllers",
-                Level::NODE_PATH_BACKUPS
-            );
-        }
+        check_copy_level(state, volume)?;
         let nodes: Vec<NodeId> = volume.data.list_homes().collect();
         let restore = advise_restore(volume).map(|advice| advice + "; ").unwrap_or_default();
         let reason = match nodes[..] {
@@ -103,9 +101,10 @@ impl JobVolume {
     /// Returns a volume for a job on a node that need not have it.
     pub(crate) fn find_for_node(state: &State, volume: &Volume, node: NodeId) -> Result<Self> {
         // `find` handles a volume that the node has, and explains why the other cases are impossible.
-        if volume.removing || !can_copy(state, volume) || volume.data.is_on(node) {
+        if volume.removing || !volume.spec.can_be_copied() || volume.data.is_on(node) {
             return JobVolume::find(state, volume);
         }
+        check_copy_level(state, volume)?;
         Ok(JobVolume { is_elsewhere: true, ..JobVolume::new(state, volume, node) })
     }
 

@@ -17,7 +17,6 @@ use wharf_cluster::{
     },
     command::Command,
     ids::Timestamp,
-    level::Level,
     model::{BackupPolicy, RepositoryCheck},
 };
 use wharf_proto::v1::{
@@ -313,14 +312,12 @@ async fn check_repository(job: &Job, volume: &JobVolume) -> Result<()> {
     agent.run(Step::CheckRepository(NoArguments {})).await.map(drop)
 }
 
-/// Records the result of a check with these volumes. The state supports that from feature level 6 on.
+/// Records the result of a check with these volumes.
 pub(super) async fn record_check(job: &Job, names: Vec<String>, failure: Option<&Error>) {
-    if job.core.published.state().level() >= Level::REPOSITORY_CHECKS {
-        let check = RepositoryCheck {
-            at: job.core.proposer.now(),
-            failure: failure.map(|reason| format!("{reason:#}").into()),
-        };
-        // If this fails, the next leader repeats a check that is due.
-        let _ = job.core.proposer.propose_with_retry(Command::RecordRepositoryCheck { names, check }).await;
-    }
+    let check = RepositoryCheck {
+        at: job.core.proposer.now(),
+        failure: failure.map(|reason| format!("{reason:#}").into()),
+    };
+    // If this fails, the next leader repeats a check that is due.
+    let _ = job.core.proposer.propose_with_retry(Command::RecordRepositoryCheck { names, check }).await;
 }

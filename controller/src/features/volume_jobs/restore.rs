@@ -30,7 +30,7 @@ use super::{
     repositories::{self, Access},
     standbys,
 };
-use crate::core::legacy::LevelNeed;
+use crate::core::legacy::{LevelNeed, ignore_unsupported};
 use wharf_cluster::{
     access::Action,
     backup::{RESTORE_SNAPSHOT_DAYS, RESTORE_SNAPSHOTS, has_other_writer, list_cluster_names},
@@ -169,11 +169,10 @@ pub(super) async fn finish(
     }
     // Declare that the node has the right data. This resumes paused backups, and assigns a volume without a
     // node to this node. A writer that has lost its store stops looking for the data there.
-    if (is_backup || volumes.iter().any(|volume| volume.is_switched || had_lost_store(job, volume)))
-        && job.core.published.state().level() >= Level::RESTORED_DATA_ACCEPTANCE
-    {
+    if is_backup || volumes.iter().any(|volume| volume.is_switched || had_lost_store(job, volume)) {
         for volume in volumes {
-            job.core.proposer.propose_with_retry(volume.create_acceptance()).await.map_err(|error| {
+            let accepted = job.core.proposer.propose_with_retry(volume.create_acceptance()).await;
+            ignore_unsupported(accepted).map_err(|error| {
                 anyhow!(
                     "the data of {} is on {}, but the cluster has not recorded that ({error}); try again",
                     volume.name,

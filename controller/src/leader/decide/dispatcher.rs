@@ -28,6 +28,7 @@
 //! * `proxies`: routes and certificates for the proxies of nodes
 //! * `floating_address`: the nodes that may have this address
 //! * `pushes`: images that a node pushes for a request
+//! * `legacy`: what agents are not told at an older feature level
 //!
 //! States of nodes:
 //! * `failure_detector`: finds silent nodes by their `deadlines`; `mass_loss`: what happens if many are
@@ -59,6 +60,7 @@ mod floating_address;
 mod image_volumes;
 mod kept_addresses;
 mod late_nodes;
+mod legacy;
 mod mass_loss;
 mod message_rules;
 mod messages;

@@ -6,7 +6,6 @@
 use super::{Repository, defaults::find_group, find_backup_policy, locate_repository};
 use crate::{
     ids::{NodeId, Timestamp},
-    level::Level,
     model::{NodeState, Volume},
     state::State,
 };
@@ -50,11 +49,7 @@ struct Group {
 
 /// Returns the checks that have to start.
 #[must_use]
-pub fn find_due_checks(state: &State, now: Timestamp) -> Vec<DueCheck> {
-    // Results of checks cannot be recorded below feature level 6.
-    if state.level() < Level::REPOSITORY_CHECKS {
-        return Vec::new();
-    }
+pub(super) fn find_due_checks(state: &State, now: Timestamp) -> Vec<DueCheck> {
     let mut groups: BTreeMap<GroupKey<'_>, Group> = BTreeMap::new();
     for volume in state.volumes() {
         let Some(key) = find_group_key(state, volume) else { continue };

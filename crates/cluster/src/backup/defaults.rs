@@ -9,7 +9,6 @@ use super::{check_path_permit, host_paths::list_path_writers};
 use crate::{
     access::{find_volume_owner, is_permitted, to_backup_privilege},
     ids::{NodeId, Timestamp},
-    level::Level,
     model::{BackupPolicy, DataId, DefaultBackups, PREVIEW_MARK, RUN_STACK, Schedule, Service, Volume},
     state::State,
 };
@@ -70,7 +69,6 @@ pub fn choose_default_backups(
         },
         (Some(choice), _) => choice,
         (None, Some(previous)) => previous.default_backups.clone(),
-        (None, None) if state.level() < Level::DEFAULT_BACKUPS => DefaultBackups::Undecided,
         (None, None) => {
             let schedule = Schedule { cron: NIGHTLY_SCHEDULE.to_owned(), ..Schedule::default() };
             DefaultBackups::On { schedule, since: now }

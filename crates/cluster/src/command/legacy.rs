@@ -1,9 +1,15 @@
-//! Gives commands the form that the controllers of an older feature level can read.
+//! Gives commands the form that the controllers of an older feature level can read. The proposer lowers each
+//! command. An author that compares a value with the stored one, or shows it to users, lowers it before.
 
 use super::{Command, DeploymentStep, SourceChange, TaskReport};
 use crate::{
     level::Level,
-    model::{Availability, Hindrances, NotifyChange, PortBinding},
+    model::{
+        Account, Availability, Blob, CanaryVerdict, ClusterRepository, DefaultBackups, DesiredState,
+        Hindrances, ImageCheckResult, NotifyChange, PortBinding, ProjectContent, ProxyRecord, StackSpec,
+        StandbyDelay,
+    },
+    scheduler::UnplacedGroup,
 };
 use std::sync::Arc;
 
@@ -39,8 +45,55 @@ impl Command {
                 }
                 Command::Source { change }
             }
-            command => command,
+            // Without the mark, no task can return with its node.
+            Command::SetLost { tasks } if level < Level::LOST_TASKS => {
+                let lost = tasks.into_iter().filter(|(_, is_lost)| *is_lost);
+                Command::SetDesired { tasks: lost.map(|(task, _)| (task, DesiredState::Shutdown)).collect() }
+            }
+            Command::RecordImageNews { service, version, news } => {
+                Command::RecordImageNews { service, version, news: lower_check_result(news, level) }
+            }
+            mut command => {
+                clear_newer_fields(&mut command, level);
+                command
+            }
         }
+    }
+}
+
+fn clear_newer_fields(command: &mut Command, level: Level) {
+    match command {
+        Command::FailRelease { lacks_earlier_version, .. } if level < Level::PAUSE_CAUSES => {
+            *lacks_earlier_version = false;
+        }
+        Command::JudgeCanary { verdict, .. }
+            if *verdict == CanaryVerdict::NoEarlierVersion && level < Level::PAUSE_CAUSES =>
+        {
+            *verdict = CanaryVerdict::Stuck;
+        }
+        Command::ExplainScaling { awake_reason, .. } if level < Level::SCALING_EXPLANATIONS => {
+            awake_reason.clear();
+        }
+        Command::StoreProxyRecord { record: ProxyRecord::Certificate(certificate) }
+            if level < Level::CERTIFICATE_POSTPONEMENTS =>
+        {
+            Arc::make_mut(certificate).postponements = 0;
+        }
+        _ => {}
+    }
+}
+
+fn lower_check_result(result: ImageCheckResult, level: Level) -> ImageCheckResult {
+    match result {
+        ImageCheckResult::Stopped(reason) if level < Level::GUARDED_IMAGE_UPDATES => {
+            ImageCheckResult::Postponed(reason)
+        }
+        ImageCheckResult::Examined(findings) if level < Level::IMAGE_FINDINGS => {
+            // The older form cannot store the label, so it must not offer the images.
+            let is_restrained = !findings.restraining_label.is_empty();
+            ImageCheckResult::Found(if is_restrained { Vec::new() } else { findings.images })
+        }
+        result => result,
     }
 }
 
@@ -113,5 +166,64 @@ impl TaskReport {
             self.paused = false;
             self.addresses = Vec::new();
         }
+    }
+}
+
+impl StackSpec {
+    /// Removes settings that controllers of `level` do not support, if the stack works without them.
+    pub fn lower_to(&mut self, level: Level) {
+        self.is_update &= level >= Level::MARKED_UPDATES;
+        self.hides_pins &= level >= Level::PINNED_IMAGES;
+        for service in self.services.values_mut() {
+            service.lower_to(level);
+        }
+        for directory in self.volumes.values_mut().filter_map(|volume| volume.directory.as_mut()) {
+            if directory.is_file && level < Level::PROJECT_FILE_VOLUMES {
+                Arc::make_mut(directory).is_file = false;
+            }
+        }
+    }
+}
+
+impl Account {
+    /// Removes fields that controllers of `level` do not support, if a login works without them.
+    pub fn lower_to(&mut self, level: Level) {
+        if level < Level::LOGIN_ISSUE_TIMES
+            && let Some(secret) = &mut self.secret
+        {
+            secret.issued = None;
+        }
+    }
+}
+
+impl ClusterRepository {
+    /// Removes fields that controllers of `level` do not support.
+    pub fn lower_to(&mut self, level: Level) {
+        if level < Level::DEFAULT_BACKUPS {
+            self.default_backups = DefaultBackups::Undecided;
+        }
+    }
+}
+
+impl ProjectContent {
+    /// Removes fields that controllers of `level` do not support.
+    pub fn lower_to(&mut self, level: Level) {
+        if level < Level::DATA_RECORDS {
+            self.outline = Blob::default();
+        }
+    }
+}
+
+impl StandbyDelay {
+    pub(crate) fn lower_to(&mut self, level: Level) {
+        if level < Level::DELAY_CAUSES {
+            self.cause = None;
+        }
+    }
+}
+
+impl UnplacedGroup {
+    pub(crate) fn lower_to(&mut self, level: Level) {
+        self.is_wait &= level >= Level::DEPENDENCY_WAITS;
     }
 }

@@ -11,8 +11,7 @@
 use super::{is_new_image, list_names_to_check};
 use crate::{
     ids::Timestamp,
-    level::Level,
-    model::{ExcludedImage, Exclusion, ImageCheckResult, ImageFindings, ImageParts, ImagePolicy, Service},
+    model::{ExcludedImage, Exclusion, ImageFindings, ImageParts, ImagePolicy, Service},
     state::State,
     update_policy::find_restraining_label,
     versions::Version,
@@ -321,17 +320,4 @@ fn is_same(first: &Variants, second: &Variants) -> bool {
     let list_ids =
         |variants: &Variants| variants.values().map(|variant| variant.id.clone()).collect::<Vec<_>>();
     !first.is_empty() && list_ids(first) == list_ids(second)
-}
-
-/// Returns the findings in a form that all controllers of the cluster can store.
-#[must_use]
-pub fn create_check_result(state: &State, findings: ImageFindings) -> ImageCheckResult {
-    if state.level() >= Level::IMAGE_FINDINGS {
-        ImageCheckResult::Examined(Box::new(findings))
-    } else if findings.restraining_label.is_empty() {
-        ImageCheckResult::Found(findings.images)
-    } else {
-        // The older form cannot store the label, so it must not offer the images.
-        ImageCheckResult::Found(Vec::new())
-    }
 }

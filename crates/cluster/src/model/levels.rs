@@ -315,6 +315,8 @@ impl ServiceSpec {
                 *apparmor = None;
             }
         }
+        self.template.container.joins_ingress &= level >= Level::ROUTES;
+        self.rollback_hints.skips_point &= level >= Level::RESTORE_POINTS;
         if level < Level::PINNED_IMAGES {
             self.rollback_hints.is_pinned = false;
         }

@@ -5,7 +5,7 @@
 //! `must_leave_node` says that a task has to move eventually, and `cannot_stay` that it has to give up its
 //! slot now.
 
-use super::{Limits, first_writes, last_good::LastGood, reconciliation::Start};
+use super::{Limits, first_writes, last_good::LastGood, legacy::Steps, reconciliation::Start};
 use crate::{
     current_tasks::CurrentTasks,
     feasibility::{Candidate, check_placement_rules},
@@ -31,6 +31,7 @@ pub(super) struct Context<'a> {
     pub(super) current: CurrentTasks<'a>,
     pub(super) now: Timestamp,
     pub(super) limits: &'a Limits,
+    pub(super) steps: Steps,
     /// True if no node matches the update of a global service.
     pub(super) lacks_matching_node: bool,
     /// Found when the first slot needs it, because that plans a rollback.
@@ -72,6 +73,7 @@ impl<'a> Context<'a> {
             current: CurrentTasks::new(state, service),
             now,
             limits,
+            steps: Steps::select(state.level()),
             lacks_matching_node: lacks_matching_node(state, service),
             last_good: OnceCell::new(),
             is_swapping_data: OnceCell::new(),

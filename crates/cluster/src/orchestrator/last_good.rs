@@ -5,7 +5,6 @@ use super::context::Context;
 use crate::{
     command::Command,
     handlers::{check_command, check_quotas},
-    level::Level,
     model::{Baseline, DataId, DataRecord, Progress, Service, Slot, TaskTemplate, expand::has_placeholder},
     releases::plan_service_undo,
     state::{Candidate, State, check_placement_rules, dependency::is_one_shot},
@@ -43,7 +42,7 @@ impl LastGood {
         let is_usable = version != service.template_version
             && !has_failed_from_start(state, service)
             && has_objects(state, &template)
-            && may_return(state, service, version);
+            && (context.steps.may_return)(state, service, version);
         is_usable.then(|| LastGood { version, template, used_data: list_used_data(context, version) })
     }
 
@@ -128,11 +127,7 @@ fn has_objects(state: &State, template: &TaskTemplate) -> bool {
 }
 
 /// Returns whether the cluster would accept a rollback to `version` from those who have made the update.
-fn may_return(state: &State, service: &Service, version: u64) -> bool {
-    if state.level() < Level::RELEASES {
-        // No rollback can be planned yet. A service that has slept would otherwise have no task at all.
-        return service.scaling.has_slept;
-    }
+pub(super) fn may_return(state: &State, service: &Service, version: u64) -> bool {
     let Ok(rollback) = plan_service_undo(state, &service.name, Some(version)) else { return false };
     let command = Command::RollBack { rollback: Box::new(rollback) };
     let stack = &*service.name.stack;

@@ -11,7 +11,6 @@ use super::{
 };
 use crate::{
     ids::TaskId,
-    level::Level,
     model::{DesiredState, NodeState, Task, TaskState},
     planted_bugs::{self, Bug},
 };
@@ -27,8 +26,7 @@ pub(super) fn release_slot(context: &Context<'_>, task: &Task, changes: &mut Rec
     let is_on_lost_node = task.node.is_some_and(|node| !context.is_reachable(node));
     assert!(!(is_on_lost_node && planted_bugs::is_active(Bug::LostNodePanics)), "the node of a task is lost");
     let may_return = is_on_lost_node && may_have_started(context, task) && !context.must_leave_node(task);
-    // Below feature level 4, some controllers do not know lost tasks.
-    if may_return && context.state.level() >= Level::LOST_TASKS {
+    if may_return {
         changes.mark_lost(task);
     } else if task.desired == DesiredState::Ready && context.state.is_single_attempt(task) {
         // Only the desired state `Ready` proves that the attempt is unused. `Shutdown` would erase that

@@ -33,7 +33,7 @@ use super::{
     backoff,
     budget::{self, Change},
     context::{Context, SlotTasks},
-    first_writes, handover, legacy,
+    first_writes, handover,
     rebalanced::{SlotMove, continue_move},
     reconciliation::{ReconciliationBuilder, Start},
     restart::{self, SlotResult},
@@ -41,7 +41,6 @@ use super::{
 };
 use crate::{
     ids::{Millis, Timestamp},
-    level::Level,
     model::{DesiredState, FailureAction, Rollout, RolloutState, Slot, Task, TaskState},
     planted_bugs::{self, Bug},
     state::dependency,
@@ -76,14 +75,14 @@ pub(super) fn continue_rollout(
     }
     if context.is_paused() {
         if has_all_tasks {
-            complete_repaired_rollout(context, slots, changes);
+            (context.steps.complete_repaired_rollout)(context, slots, changes);
         }
         return;
     }
     let active = context.service.rollout.as_ref().filter(|rollout| rollout.state.is_active());
-    if let Some(rollout) = active
+    if active.is_some()
         && let Some(message) = progress::find_failure(context, slots)
-        && handle_failure(context, rollout, &message, changes)
+        && (context.steps.handle_failure)(context, &message, changes)
     {
         return;
     }
@@ -190,7 +189,7 @@ fn start_outdated_slots(
             changes.reconcile_at(context.service.id, context.now);
             break;
         }
-        start_replacement(context, next.slot, changes);
+        (context.steps.start_replacement)(context, next.slot, changes);
     }
 }
 
@@ -324,7 +323,11 @@ fn keep_most_advanced<'a>(
 
 /// Creates the task that moves a slot to the new template. The most advanced existing task continues until
 /// the new one can take over.
-fn start_replacement(context: &Context<'_>, slot: &SlotTasks<'_>, changes: &mut ReconciliationBuilder) {
+pub(super) fn start_replacement(
+    context: &Context<'_>,
+    slot: &SlotTasks<'_>,
+    changes: &mut ReconciliationBuilder,
+) {
     let service = context.service;
     let old = keep_most_advanced(context, slot.wanted().collect(), changes);
     // With start-first, the new task waits only for tasks of a removed service with the same name. Otherwise
@@ -335,14 +338,6 @@ fn start_replacement(context: &Context<'_>, slot: &SlotTasks<'_>, changes: &mut 
         }
         _ => restart::choose_start(context, slot),
     };
-    // Below feature level 4, two waiting tasks of a slot would wait for each other for ever, so a waiting old
-    // task stops now.
-    if let Some(old) = old
-        && old.desired == DesiredState::Ready
-        && context.state.level() < Level::EXCLUSIVE_DATA
-    {
-        changes.set_desired(old, DesiredState::Shutdown);
-    }
     // An interrupted task may start only once, and was lost or stopped before it ended. If it returned with
     // its node after the new task has ended, the slot would be updated again, and the new process would run
     // twice. So it is stopped for good.
@@ -385,13 +380,9 @@ fn retry_replacement(
 /// whether the rollout stops.
 pub(super) fn handle_failure(
     context: &Context<'_>,
-    rollout: &Rollout,
     message: &str,
     changes: &mut ReconciliationBuilder,
 ) -> bool {
-    if context.state.level() < Level::RELEASES {
-        return legacy::handle_failure(context, rollout, message, changes);
-    }
     // Nobody watches an automatic image update, and canaries exist so that a failing version can be given up.
     let stops = context.update_config().failure_action != FailureAction::Continue
         || context.service.is_installing_image()
@@ -404,14 +395,14 @@ pub(super) fn handle_failure(
 
 /// Completes a paused rollout once every slot has run the new template for the `monitor` time since the
 /// pause, for example because somebody has repaired the data. While an old task remains, a user decides.
-fn complete_repaired_rollout(
+pub(super) fn complete_repaired_rollout(
     context: &Context<'_>,
     slots: &[ReconciledSlot<'_>],
     changes: &mut ReconciliationBuilder,
 ) {
     let Context { state, service, now, .. } = *context;
     let Some(rollout) = &service.rollout else { return };
-    if state.level() < Level::RELEASES || service.runs_canary() || dependency::is_one_shot(state, service) {
+    if service.runs_canary() || dependency::is_one_shot(state, service) {
         return;
     }
     let find_start = |reconciled: &ReconciledSlot<'_>| {

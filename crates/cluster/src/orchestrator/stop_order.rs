@@ -6,7 +6,6 @@
 use super::{context::Context, reconciliation::ReconciliationBuilder, replacement};
 use crate::{
     ids::{Millis, NodeId, ServiceId, Timestamp},
-    level::Level,
     model::{CsiAttachment, CsiRole, DesiredState, Mode, Service, ServiceName, Task, TaskState},
     state::{NodeLoad, State},
 };
@@ -186,15 +185,11 @@ fn is_running(context: &Context<'_>, task: &Task) -> bool {
 }
 
 /// Returns the delay that the tasks in `dependents` cause, because they stop first. Returns `None` if all of
-/// them have ended or have had enough time to end, and below feature level 4.
+/// them have ended or have had enough time to end.
 fn find_delay<'a>(
     context: &Context<'_>,
     dependents: impl Iterator<Item = &'a Arc<Task>>,
 ) -> Option<StopDelay> {
-    // Below feature level 4, the state does not contain the time at which a task was asked to stop.
-    if context.state.level() < Level::STOP_TIMES {
-        return None;
-    }
     let mut latest_end = context.now;
     for task in dependents.filter(|task| is_running(context, task)) {
         // This dependent has not been asked to stop yet, so its grace period has not begun.

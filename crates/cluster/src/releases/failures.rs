@@ -11,7 +11,6 @@ use crate::{
     access::Rights,
     command::{Command, Failure, Rollback},
     handlers::{check_command, check_quotas},
-    level::Level,
     model::{Author, FailureAction, Progress, Release, ReleaseOrigin, ReleaseOutcome, Service, ServiceName},
     state::{State, dependency::is_one_shot},
 };
@@ -34,13 +33,6 @@ pub(crate) enum RollbackObstacle {
     AlreadyUndone,
 }
 
-impl RollbackObstacle {
-    /// Returns whether no earlier version has worked, and the cluster's level can record that.
-    pub(crate) fn lacks_earlier_version(&self, state: &State) -> bool {
-        *self == RollbackObstacle::NoEarlierVersion && state.level() >= Level::PAUSE_CAUSES
-    }
-}
-
 /// Returns the command that follows the failure of a service's new tasks: a rollback, or else the verdict
 /// that its release has failed.
 pub(crate) fn plan_failure(state: &State, service: &Service, message: &str) -> Command {
@@ -50,7 +42,7 @@ pub(crate) fn plan_failure(state: &State, service: &Service, message: &str) -> C
     let (message, lacks_earlier_version) = match plan_automatic_rollback(state, service, message) {
         Ok(Some(rollback)) => return Command::RollBack { rollback },
         Ok(None) => (message.to_owned(), false),
-        Err(obstacle) => (format!("{message}; {obstacle}"), obstacle.lacks_earlier_version(state)),
+        Err(obstacle) => (format!("{message}; {obstacle}"), obstacle == RollbackObstacle::NoEarlierVersion),
     };
     let pauses = service.active_update_config().failure_action != FailureAction::Continue
         || service.runs_canary()

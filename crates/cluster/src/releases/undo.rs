@@ -11,7 +11,6 @@ use super::{
 use crate::{
     access::credit_template,
     command::{Command, Rollback},
-    level::Level,
     model::{ReleaseOrigin, ReleaseOutcome, Rollout, Service, ServiceName, ServiceSpec, Stack},
     state::{Rejection, State},
 };
@@ -21,10 +20,7 @@ use std::collections::BTreeSet;
 ///
 /// # Errors
 /// When the service cannot return.
-pub fn create_undo(state: &State, name: &ServiceName, to: Option<u64>) -> Result<Command, Rejection> {
-    if state.level() < Level::RELEASES {
-        return Ok(Command::UndoRollout { service: name.clone(), to });
-    }
+pub(super) fn create_undo(state: &State, name: &ServiceName, to: Option<u64>) -> Result<Command, Rejection> {
     let rollback = plan_service_undo(state, name, to)?;
     check_service_undo(state, &rollback)?;
     Ok(Command::RollBack { rollback: Box::new(rollback) })
@@ -53,20 +49,20 @@ pub fn check_service_undo(state: &State, rollback: &Rollback) -> Result<(), Reje
 /// Plans the undo of a service that the cluster has already rolled back, as in `wharf apply || wharf rollout
 /// undo SERVICE`. It changes nothing, and only accepts that rollback. Returns `None` for any other service.
 #[must_use]
-pub fn plan_acceptance(state: &State, name: &ServiceName) -> Option<Rollback> {
+pub(super) fn plan_acceptance(state: &State, name: &ServiceName) -> Option<Rollback> {
     let service = state.service_named(name)?;
     if service.is_paused() || !service.rollout.as_ref().is_some_and(Rollout::is_automatic_rollback) {
         return None;
     }
     let stack = state.stack(&name.stack).filter(|stack| !stack.is_left_with_failure(&name.service))?;
-    let rollback = plan_no_change(state, stack)?;
+    let rollback = plan_no_change(state, stack);
     Some(Rollback { named: Some(name.service.to_string()), ..rollback })
 }
 
 /// Like [`plan_acceptance`], for a stack whose last change is a rollback that has not failed. Returns the
 /// number of that release, too. Clients repeat it as `to`.
 #[must_use]
-pub fn plan_stack_acceptance(state: &State, name: &str, to: Option<u64>) -> Option<(u64, Rollback)> {
+pub(super) fn plan_stack_acceptance(state: &State, name: &str, to: Option<u64>) -> Option<(u64, Rollback)> {
     let stack = state.stack(name)?;
     let last = stack.releases.iter().rfind(|last| last.origin != ReleaseOrigin::Restart)?;
     let is_rolled_back = last.origin == ReleaseOrigin::Rollback
@@ -76,16 +72,15 @@ pub fn plan_stack_acceptance(state: &State, name: &str, to: Option<u64>) -> Opti
     if !is_rolled_back || to.is_some_and(|to| to != last.number) {
         return None;
     }
-    Some((last.number, plan_no_change(state, stack)?))
+    Some((last.number, plan_no_change(state, stack)))
 }
 
-fn plan_no_change(state: &State, stack: &Stack) -> Option<Rollback> {
-    // Below this level, the command would record an empty release.
-    (state.level() >= Level::ACCEPTING_UNDOS).then(|| Rollback {
+fn plan_no_change(state: &State, stack: &Stack) -> Rollback {
+    Rollback {
         spec: state.complete_spec(stack, state.list_declared_specs(&stack.name)),
         version: stack.version,
         ..Rollback::default()
-    })
+    }
 }
 
 fn refuse_after_failed_return(stack: &str) -> Rejection {
@@ -96,12 +91,6 @@ fn refuse_after_failed_return(stack: &str) -> Rejection {
 }
 
 fn find_stack<'a>(state: &'a State, name: &str) -> Result<&'a Stack, Rejection> {
-    if state.level() < Level::RELEASES {
-        return Err(Rejection::Precondition(
-            "the cluster stores no releases yet; upgrade every controller first (see wharf get controllers)"
-                .to_owned(),
-        ));
-    }
     state.stack(name).map(|stack| &**stack).ok_or_else(|| Rejection::missing("stack", name))
 }
 
@@ -110,7 +99,11 @@ fn find_stack<'a>(state: &'a State, name: &str) -> Result<&'a Stack, Rejection> 
 ///
 /// # Errors
 /// When there is no such release, or the stack cannot return to it.
-pub fn plan_stack_undo(state: &State, name: &str, to: Option<u64>) -> Result<(u64, Rollback), Rejection> {
+pub(super) fn plan_stack_undo(
+    state: &State,
+    name: &str,
+    to: Option<u64>,
+) -> Result<(u64, Rollback), Rejection> {
     let stack = find_stack(state, name)?;
     let command = format!("wharf rollout history {name}");
     let candidates = match to {
@@ -166,7 +159,11 @@ pub fn plan_stack_undo(state: &State, name: &str, to: Option<u64>) -> Result<(u6
 ///
 /// # Errors
 /// When there is no such version, or the service cannot return to it.
-pub fn plan_service_undo(state: &State, name: &ServiceName, to: Option<u64>) -> Result<Rollback, Rejection> {
+pub(super) fn plan_service_undo(
+    state: &State,
+    name: &ServiceName,
+    to: Option<u64>,
+) -> Result<Rollback, Rejection> {
     let service = state.service_named(name).ok_or_else(|| Rejection::missing("service", name))?;
     crate::handlers::check_not_a_run(service)?;
     let stack = find_stack(state, &name.stack)?;

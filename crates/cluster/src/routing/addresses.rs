@@ -7,11 +7,10 @@
 //! Each record carries a *mark*, the id of the cluster that has made it, so ownership is stored in the zone
 //! and not in a leader. Records without this mark are only replaced if an admin asks for a *takeover*.
 
-use super::Routing;
+use super::{Routing, legacy::lower_hosts};
 use crate::{
     access::{Action, Rights, has_limited_routes, is_public},
     ids::{NodeId, Timestamp},
-    level::Level,
     model::{HostRecords, Node, NodeState, RecordOwner, RecordStatus},
     state::State,
 };
@@ -146,11 +145,7 @@ pub fn list_managed_hosts(state: &State, routing: &Routing) -> Vec<ManagedHost> 
         })
         .collect();
     mark_excess(state, routing, &mut hosts);
-    if state.level() < Level::RECORD_OWNERS {
-        for host in &mut hosts {
-            host.owner = None;
-        }
-    }
+    lower_hosts(&mut hosts, state.level());
     hosts
 }
 

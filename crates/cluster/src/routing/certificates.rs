@@ -7,7 +7,6 @@
 use super::Routing;
 use crate::{
     ids::Timestamp,
-    level::Level,
     model::{
         AcmeSettings, ChallengeKind, IssuedCertificate, Issuer, LETS_ENCRYPT, LETS_ENCRYPT_STAGING,
         SiteCertificate,
@@ -348,8 +347,6 @@ pub fn record_failure(
     if !remaining_validity.is_zero() {
         delay = delay.min((remaining_validity / 2).max(RETRY_DELAYS[2] * 2));
     }
-    // Postponements are only stored from feature level 6 on.
-    let is_postponed = pause.is_some() && state.level() >= Level::CERTIFICATE_POSTPONEMENTS;
     let problem = problem.chars().take(MAX_PROBLEM_LENGTH).collect();
     SiteCertificate {
         issuer,
@@ -357,7 +354,7 @@ pub fn record_failure(
         issued,
         due: now.plus(delay),
         failures: failures.saturating_add(1),
-        postponements: postponements.saturating_add(u32::from(is_postponed)),
+        postponements: postponements.saturating_add(u32::from(pause.is_some())),
         problem,
     }
 }

@@ -5,7 +5,6 @@
 use super::{Input, Routing, read_declarations};
 use crate::{
     access::find_service_owner,
-    level::Level,
     model::{
         Activity, INGRESS_NETWORK, Network, NetworkDriver, NetworkMode, NetworkSpec, NodeState, Service,
         ServiceName, ServiceSpec, TaskState,
@@ -40,7 +39,7 @@ pub fn needs_ingress(state: &State, spec: &ServiceSpec, declared: &BTreeMap<Stri
     let reads_traefik = !state.proxy_settings().ignores_traefik_labels;
     let has_own_network =
         container.network_mode == NetworkMode::Bridge && container.shared_namespaces.network.is_none();
-    if state.level() < Level::ROUTES || !has_own_network {
+    if !has_own_network {
         return false;
     }
     !container.networks.keys().any(suits_proxies)

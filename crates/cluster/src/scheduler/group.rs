@@ -25,7 +25,6 @@ use super::{
 use crate::{
     feasibility::Candidate,
     ids::{NodeId, ServiceId},
-    level::Level,
     model::{Availability, Distance, Mode, Service, Slot, Task, TaskState, TaskTemplate},
     orchestrator::count_stoppable_tasks,
     sleep,
@@ -104,10 +103,8 @@ impl<'a> Group<'a> {
     pub(super) fn place_tasks(&self, view: &mut ClusterView<'_>, decisions: &mut Decisions) -> GroupResult {
         if let Some(reason) = self.find_wait().or_else(|| new_paths::find_wait(self, view)) {
             let waiting: Vec<&Task> = self.tasks().collect();
-            // Earlier feature levels cannot store that tasks only wait.
-            let is_wait = self.state.level() >= Level::DEPENDENCY_WAITS;
             let unplaced = self.describe_unplaced(&waiting, &reason);
-            decisions.unplaced.push(UnplacedGroup { is_wait, ..unplaced });
+            decisions.unplaced.push(UnplacedGroup { is_wait: true, ..unplaced });
             return GroupResult::Waiting;
         }
         if let Some(hold) = port_node::find_hold(self, view) {

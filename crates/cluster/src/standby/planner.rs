@@ -365,13 +365,14 @@ impl Planner {
             let is_same = stored.reason == reason || now.duration_since(stored.recorded) < DELAY_INTERVAL;
             stored.loss.is_some() && is_same
         });
-        let delay = StandbyDelay {
+        let mut delay = StandbyDelay {
             recorded: now,
             copied: Some(estimate.copied),
             loss: Some(estimate.loss),
             reason,
-            cause: choose_cause(state, is_bad, DelayCause::WriterLost),
+            cause: Some(choose_cause(is_bad, DelayCause::WriterLost)),
         };
+        delay.lower_to(state.level());
         (!is_known).then_some(StandbyStep::RecordDelay(Some(delay)))
     }
 
@@ -512,7 +513,7 @@ impl Planner {
             _ => Some((DelayCause::StandbyAbsent, format!("its standby {} does not answer", standby.name))),
         };
         let (cause, reason) = obstacle.unzip();
-        let cause = choose_cause(state, is_bad, cause.unwrap_or(DelayCause::SlowRound));
+        let cause = Some(choose_cause(is_bad, cause.unwrap_or(DelayCause::SlowRound)));
         let slow =
             if record.has_copy { "the present round takes long" } else { "its first copy is being made" };
         let reason = match reason {
@@ -526,29 +527,25 @@ impl Planner {
             }
             None => slow.to_owned(),
         };
+        let last_copied = copied.or(record.delay.as_ref().and_then(|stored| stored.copied));
+        let mut delay = StandbyDelay { recorded: now, copied: last_copied, loss: None, cause, reason };
+        delay.lower_to(state.level());
         // The delay is stored again only if it has changed, and at most once in `DELAY_INTERVAL`. Each report
         // gives a slightly different time for the same copy, so a small difference does not count as a
         // change.
         let is_known = record.delay.as_ref().is_some_and(|stored| {
             let has_moved = copied
                 .is_some_and(|time| time.duration_since(stored.copied.unwrap_or_default()) > DELAY_INTERVAL);
-            let is_same = stored.reason == reason && stored.cause == cause && !has_moved;
+            let is_same = stored.reason == delay.reason && stored.cause == delay.cause && !has_moved;
             stored.loss.is_none() && (is_same || now.duration_since(stored.recorded) < DELAY_INTERVAL)
         });
-        let copied = copied.or(record.delay.as_ref().and_then(|stored| stored.copied));
-        (!is_known).then_some(StandbyStep::RecordDelay(Some(StandbyDelay {
-            recorded: now,
-            copied,
-            loss: None,
-            cause,
-            reason,
-        })))
+        (!is_known).then_some(StandbyStep::RecordDelay(Some(delay)))
     }
 }
 
 /// Returns the cause to store with a delay. A later leader has to know of a bad copy, so that comes first.
-fn choose_cause(state: &State, has_bad_copy: bool, other: DelayCause) -> Option<DelayCause> {
-    (state.level() >= Level::DELAY_CAUSES).then_some(if has_bad_copy { DelayCause::BadCopy } else { other })
+fn choose_cause(has_bad_copy: bool, other: DelayCause) -> DelayCause {
+    if has_bad_copy { DelayCause::BadCopy } else { other }
 }
 
 /// Returns whether a handover should begin: the writer has to give up its tasks, as in a drain, and all tasks

@@ -8,8 +8,7 @@ use wharf_cluster::{
     command::Command,
     ids::Timestamp,
     image_updates::{
-        Assessment, ImageVariant, Question, RegistryAnswers, Stage, assess, choose_images,
-        create_check_result, is_check_due,
+        Assessment, ImageVariant, Question, RegistryAnswers, Stage, assess, choose_images, is_check_due,
     },
     model::{ImageCheckResult, ImageLabels, ImageParts, ImagePolicy, ServiceSpec},
     update_policy::find_policy,
@@ -40,7 +39,8 @@ fn start(image: &str, settings: &[(&str, &str)]) -> World {
 
 fn record(world: &mut World, news: ImageCheckResult) {
     let service = world.service(WEB);
-    world.propose(Command::RecordImageNews { service: service.id, version: service.version, news }).unwrap();
+    let command = Command::RecordImageNews { service: service.id, version: service.version, news };
+    world.propose(command.lower_to(world.state.level())).unwrap();
 }
 
 /// Checks a registry as the leader does. A tag names the last of its images.
@@ -72,8 +72,7 @@ fn check(world: &mut World, offers: &[Offer]) -> Assessment {
             }
         }
     };
-    let news = create_check_result(&world.state, findings);
-    record(world, news);
+    record(world, ImageCheckResult::Examined(Box::new(findings)));
     world.recreate_replica();
     assess(&world.state, world.service(WEB), world.now).unwrap()
 }

@@ -3,13 +3,13 @@
 
 use wharf_cluster::{
     command::{Command, DeploymentStep, SourceChange, TaskReport},
-    ids::{Millis, NodeId, TaskId, Timestamp},
+    ids::{Millis, NodeId, ServiceId, TaskId, Timestamp},
     level::Level,
     model::{
-        Availability, BlockIo, Commit, ContainerSpec, DeviceRequest, Devices, Dns, Exit, HealthCheck,
-        HealthTest, Isolation, KernelSettings, Mount, MountKind, NodeDescription, NodeDevice, NotifyChange,
-        PullPolicy, ServiceSpec, SharedNamespaces, StackSpec, TaskState, TaskTemplate, Terminal,
-        UpdateConfig,
+        Availability, BlockIo, CanaryVerdict, Commit, ContainerSpec, DesiredState, DeviceRequest, Devices,
+        DirectorySpec, Dns, Exit, HealthCheck, HealthTest, ImageCheckResult, ImageFindings, Isolation,
+        KernelSettings, Mount, MountKind, NodeDescription, NodeDevice, NotifyChange, PullPolicy, ServiceSpec,
+        SharedNamespaces, StackSpec, TaskState, TaskTemplate, Terminal, UpdateConfig, VolumeSpec,
     },
 };
 
@@ -182,7 +182,33 @@ fn a_command_gets_its_older_form_only_below_its_level() {
         SourceChange::Advance { stack: name(), number: 1, step: Box::new(step) }.into()
     };
     let request = |accepts_loss| Command::from(SourceChange::Request { stack: name(), accepts_loss });
+    let (service, version) = (ServiceId(1), 1);
+    let record = |news| Command::RecordImageNews { service, version, news };
+    let examine = |restraining_label| {
+        let findings = ImageFindings { images: vec![name()], restraining_label, ..ImageFindings::default() };
+        record(ImageCheckResult::Examined(Box::new(findings)))
+    };
+    let fail = |lacks_earlier_version| Command::FailRelease {
+        service,
+        version,
+        message: name(),
+        pauses: true,
+        lacks_earlier_version,
+    };
+    let judge =
+        |verdict| Command::JudgeCanary { service, version, verdict, message: name().into(), rollback: None };
+    let explain = |awake_reason| Command::ExplainScaling { service, obstacle: None, awake_reason };
     for (newer, older) in [
+        (
+            Command::SetLost { tasks: vec![(TaskId(1), true)] },
+            Command::SetDesired { tasks: vec![(TaskId(1), DesiredState::Shutdown)] },
+        ),
+        (record(ImageCheckResult::Stopped(name())), record(ImageCheckResult::Postponed(name()))),
+        (examine(String::new()), record(ImageCheckResult::Found(vec![name()]))),
+        (examine(name()), record(ImageCheckResult::Found(Vec::new()))),
+        (fail(true), fail(false)),
+        (judge(CanaryVerdict::NoEarlierVersion), judge(CanaryVerdict::Stuck)),
+        (explain(name()), explain(String::new())),
         (Command::DrainNode { node }, Command::SetAvailability { node, availability: Availability::Drained }),
         (Command::RemoveStackWithData { stack: name() }, Command::RemoveStack { stack: name() }),
         (
@@ -204,4 +230,25 @@ fn a_command_gets_its_older_form_only_below_its_level() {
         assert_eq!(newer.lower_to(below), older);
         assert!(older.is_allowed_at(below), "{older:?}");
     }
+}
+
+#[test]
+fn a_lowered_stack_fits_each_level_that_has_its_features() {
+    let mut service = ServiceSpec::default();
+    service.template.container.joins_ingress = true;
+    let services = [("web".to_owned(), service)].into();
+    let mut spec = StackSpec { services, is_update: true, hides_pins: true, ..StackSpec::default() };
+    spec.skip_point();
+    let lower = |spec: &StackSpec, level| {
+        let mut lowered = spec.clone();
+        lowered.lower_to(level);
+        lowered
+    };
+    assert!(lower(&spec, Level::FOURTH).level() <= Level::FOURTH);
+    assert_eq!(lower(&spec, Level::FIFTH).level(), Level::FIFTH, "the routes keep their network");
+
+    let directory = Some(DirectorySpec { is_file: true, ..DirectorySpec::default() }.into());
+    spec.volumes.insert("file".to_owned(), VolumeSpec { directory, ..VolumeSpec::default() });
+    assert_eq!(lower(&spec, Level::EIGHTH).level(), Level::SEVENTH);
+    assert_eq!(lower(&spec, Level::NEWEST), spec);
 }

@@ -6,11 +6,8 @@ use wharf_cluster::{
     command::Command,
     data_effects::{apply_command, list_images_to_read},
     ids::ServiceId,
-    image_updates::{
-        create_check_result, create_update, find_data_obstacle, find_due_image, is_new_image,
-        list_names_to_check,
-    },
-    model::ImageFindings,
+    image_updates::{create_update, find_data_obstacle, find_due_image, is_new_image, list_names_to_check},
+    model::{ImageCheckResult, ImageFindings},
     update_policy::find_policy,
 };
 
@@ -32,7 +29,7 @@ fn record_new_images(cluster: &Cluster, id: ServiceId) -> Result<()> {
     let resolve = |name: String| Some(format!("{name}@{}", cluster.registry.find(&name)?.0));
     let offered = list_names_to_check(service, &policy, /* tags */ &[]).into_iter().filter_map(resolve);
     let images = offered.filter(|image| is_new_image(service, &policy, image)).collect();
-    let news = create_check_result(&state, ImageFindings { images, ..ImageFindings::default() });
+    let news = ImageCheckResult::Examined(Box::new(ImageFindings { images, ..ImageFindings::default() }));
     Ok(cluster.control.execute(Command::RecordImageNews { service: id, version: service.version, news })?)
 }
 

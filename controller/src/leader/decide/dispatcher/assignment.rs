@@ -384,10 +384,7 @@ fn may_survive_unhealthy_start(state: &State, service: &Service, task: &Task) ->
     // An agent does not know that a task was healthy if it has lost its records, or has started the program
     // again without controllers. Such a task gets requests, so it must not stay unhealthy.
     let was_healthy = task.status.running.is_some();
-    state.level() >= Level::UNHEALTHY_STARTS
-        && state.follows_compose(service)
-        && !configures_updates
-        && !was_healthy
+    state.follows_compose(service) && !configures_updates && !was_healthy
 }
 
 /// Returns whether an update or a rollback waits for a task to become healthy.
@@ -565,12 +562,17 @@ mod tests {
 
     #[test]
     fn only_a_task_that_was_never_healthy_survives_an_unhealthy_start() {
+        use super::super::legacy::lower_messages;
+        use wharf_proto::v1::controller_message::Message;
+
         let mut fixture = Fixture::new();
         let node = fixture.node;
         let task = fixture.place();
         let survives = |fixture: &Fixture| {
             let full = Assignment::new(node, 1, 1).build_full(&fixture.state, [task], &NO_DRAINING);
-            full.tasks[0].survives_unhealthy_start
+            let mut messages = vec![Message::Full(full)];
+            lower_messages(&mut messages, fixture.state.level());
+            matches!(&messages[0], Message::Full(full) if full.tasks[0].survives_unhealthy_start)
         };
         assert!(!survives(&fixture), "the level is too low");
         fixture.execute(wharf_cluster::command::Command::RaiseLevel { to: Level::NEWEST });

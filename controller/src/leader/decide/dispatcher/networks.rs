@@ -26,7 +26,6 @@ use super::{
 use wharf_cluster::{
     event::Event,
     ids::{NodeId, ServiceId, TaskId},
-    level::Level,
     model::{Network, NetworkDriver, NodeState, PortMode, Task},
     routing::find_network_owner,
     state::State,
@@ -602,9 +601,8 @@ impl DispatcherState {
             self.draining.add(state, &self.networks, task, node);
         }
         match event {
-            // Agents get networks only from feature level 3 on. Levels can be skipped, so any raise to 3 or
-            // higher can be the first with networks, and sends them all.
-            Event::LevelRaised { level } if *level >= Level::NETWORKS => {
+            // Levels can be skipped, so any raise can be the first after which agents get networks.
+            Event::LevelRaised { .. } => {
                 self.update_all_outboxes(|outbox| outbox.all_networks = true);
             }
             Event::TaskReported { report } if report.state.is_final() => self.draining.remove(report.task),

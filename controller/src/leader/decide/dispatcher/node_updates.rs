@@ -5,6 +5,8 @@
 //! already has. Only one proposal is pending at a time, so that "ready" and "down" cannot overtake each
 //! other.
 
+mod legacy;
+
 use std::{collections::BTreeMap, time::Duration};
 
 use super::{deleted_volumes::parse_report, returning_nodes::ReturningNodes};
@@ -55,20 +57,14 @@ pub(super) struct NodeUpdates {
     stored_volumes: BTreeMap<NodeId, Option<Vec<String>>>,
     /// Directories that a node remembers. They are proposed with its entry in `stored_volumes`.
     found_directories: BTreeMap<NodeId, Vec<FoundDirectory>>,
-    /// True if the cluster's feature level supports the reports in `stored_volumes`. Otherwise, they wait
-    /// until it does.
-    supports_volume_reports: bool,
     /// Deleted volumes that a node keeps, from the same report. `None` for agents that keep none.
     kept_volumes: BTreeMap<NodeId, Option<Vec<DeletedVolumeReport>>>,
-    /// True if the cluster's feature level supports the reports in `kept_volumes`.
-    supports_kept_volumes: bool,
     /// Directories that the tasks of a node use through bind mounts, if its agent has reported them anew.
     used_directories: BTreeMap<NodeId, Vec<DirectoryReport>>,
-    /// True if the cluster's feature level supports the reports in `used_directories`.
-    supports_directory_reports: bool,
     /// Files that both a project and a container have changed, by volume, if the agent of a node has reported
-    /// them anew. Only a cluster with feature level 7 has such volumes.
+    /// them anew.
     conflicts: BTreeMap<NodeId, BTreeMap<String, Vec<String>>>,
+    held: legacy::HeldReports,
     /// Commands that end the moves and holds of volumes which the change of the leader has interrupted.
     interrupted_jobs: Vec<Command>,
     /// True while a proposal has not been applied yet.
@@ -107,8 +103,10 @@ impl NodeUpdates {
         let deleted = self.deleted_volumes.entry(node).or_default();
         deleted.extend(volumes);
         // A report from before the deletion is outdated.
-        if let Some(Some(stored)) = self.stored_volumes.get_mut(&node) {
-            stored.retain(|name| !deleted.contains(name));
+        for reports in [&mut self.stored_volumes, &mut self.held.stored_volumes] {
+            if let Some(Some(stored)) = reports.get_mut(&node) {
+                stored.retain(|name| !deleted.contains(name));
+            }
         }
     }
 
@@ -150,9 +148,7 @@ impl NodeUpdates {
     /// Sets the cluster's feature level. Descriptions with fields that were not supported before are proposed
     /// again.
     pub(super) fn set_level(&mut self, level: Level) {
-        self.supports_volume_reports = level >= Level::VOLUME_REPORTS;
-        self.supports_kept_volumes = level >= Level::DELETED_VOLUMES;
-        self.supports_directory_reports = level >= Level::NODE_DIRECTORIES;
+        self.hold_reports(level);
         for (node, description) in std::mem::take(&mut self.unsupported) {
             // A newer description that is already waiting takes precedence.
             self.responding.entry(node).or_default().get_or_insert(description);
@@ -186,10 +182,9 @@ impl NodeUpdates {
         let has_volume_updates = !self.deleted_volumes.is_empty()
             || !self.conflicts.is_empty()
             || !self.interrupted_jobs.is_empty();
-        let has_volume_reports = self.supports_volume_reports && !self.stored_volumes.is_empty();
-        let has_directory_reports = self.supports_directory_reports && !self.used_directories.is_empty();
-        let has_kept_volumes = self.supports_kept_volumes && !self.kept_volumes.is_empty();
-        let has_reports = has_volume_reports || has_directory_reports || has_kept_volumes;
+        let has_reports = !self.stored_volumes.is_empty()
+            || !self.used_directories.is_empty()
+            || !self.kept_volumes.is_empty();
         !self.is_pending && (has_node_updates || has_volume_updates || has_reports)
     }
 
@@ -208,13 +203,13 @@ impl NodeUpdates {
 
     /// Adds the commands for the waiting reports about volumes and directories.
     fn take_volume_commands(&mut self, state: &State, commands: &mut Vec<Command>) {
+        self.hold_reports(state.level());
         let mut confirming = Vec::new();
         while let Some((node, names)) = self.deleted_volumes.pop_first() {
             confirming.push(node);
             commands.push(Command::ForgetVolumes { node, names });
         }
-        while self.supports_volume_reports
-            && commands.len() < MAX_UPDATES
+        while commands.len() < MAX_UPDATES
             && let Some((node, mut volumes)) = self.stored_volumes.pop_first()
         {
             if let Some(directories) = self.found_directories.remove(&node)
@@ -232,8 +227,7 @@ impl NodeUpdates {
         }
         // These are judged by the volumes that the node has, so they come after all of them. A confirmed
         // deletion can make a report news that `state` does not find new.
-        while self.supports_kept_volumes
-            && commands.len() < MAX_UPDATES
+        while commands.len() < MAX_UPDATES
             && let Some((node, volumes)) = self.kept_volumes.pop_first()
         {
             let is_confirming = volumes.is_some() && confirming.contains(&node);
@@ -241,8 +235,7 @@ impl NodeUpdates {
                 commands.push(Command::ReportDeletedVolumes { node, volumes });
             }
         }
-        while self.supports_directory_reports
-            && commands.len() < MAX_UPDATES
+        while commands.len() < MAX_UPDATES
             && let Some((node, reports)) = self.used_directories.pop_first()
         {
             if state.are_directory_reports_new(node, &reports) {
@@ -252,7 +245,7 @@ impl NodeUpdates {
         while commands.len() < MAX_UPDATES
             && let Some((node, conflicts)) = self.conflicts.pop_first()
         {
-            if state.level() >= Level::PROJECT_DIRECTORIES && state.are_conflicts_new(node, &conflicts) {
+            if state.are_conflicts_new(node, &conflicts) {
                 commands.push(Command::ReportConflicts { node, conflicts });
             }
         }

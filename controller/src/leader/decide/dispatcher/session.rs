@@ -7,6 +7,7 @@ use std::{collections::BTreeSet, mem::take, time::Duration};
 use super::deleted_volumes::add_orders;
 use super::{
     assignment::Assignment,
+    legacy::lower_messages,
     network_changes::NetworkChanges,
     network_updates::{AcceptedFormats, NetworkContext, NetworkUpdates},
     node_tasks::NodeTasks,
@@ -16,7 +17,6 @@ use super::{
 use crate::base::clock::millis;
 use wharf_cluster::{
     ids::{NodeId, TaskId},
-    level::Level,
     state::State,
 };
 use wharf_proto::v1::{
@@ -172,22 +172,19 @@ impl Session {
                     .map(Message::ProxyNews),
             );
         }
-        // Network updates have to arrive before the tasks that use the networks. Networks need feature
-        // level 3.
-        if context.state.level() >= Level::NETWORKS {
-            let update = if outbox.full_assignment || outbox.all_networks {
-                Some(self.network_updates.build_full(context.networks))
-            } else {
-                // Many changes are split over several updates, and the rest returns to the outbox. But if
-                // tasks follow, all changes are sent now, so that new tasks find the names of all tasks that
-                // have started before them.
-                let needs_all = !outbox.changed_tasks.is_empty();
-                let changed = outbox.changed_networks.take_next(needs_all);
-                self.outbox.changed_networks = take(&mut outbox.changed_networks);
-                self.network_updates.build_difference(context.networks, changed)
-            };
-            messages.extend(update.map(Message::NetworkNews));
-        }
+        // Network updates have to arrive before the tasks that use the networks.
+        let update = if outbox.full_assignment || outbox.all_networks {
+            Some(self.network_updates.build_full(context.networks))
+        } else {
+            // Many changes are split over several updates, and the rest returns to the outbox. But if
+            // tasks follow, all changes are sent now, so that new tasks find the names of all tasks that
+            // have started before them.
+            let needs_all = !outbox.changed_tasks.is_empty();
+            let changed = outbox.changed_networks.take_next(needs_all);
+            self.outbox.changed_networks = take(&mut outbox.changed_networks);
+            self.network_updates.build_difference(context.networks, changed)
+        };
+        messages.extend(update.map(Message::NetworkNews));
         self.add_assignment_messages(context, &mut outbox, &mut messages);
         if !outbox.released_tasks.is_empty() {
             let tasks = outbox.released_tasks.iter().map(ToString::to_string).collect();
@@ -197,6 +194,7 @@ impl Session {
             messages.extend(self.volumes_to_remove(context).map(Message::RemoveVolumes));
         }
         messages.extend(outbox.streams.into_iter().map(Message::OpenStream));
+        lower_messages(&mut messages, context.state.level());
         messages
     }
 
@@ -221,11 +219,9 @@ impl Session {
             messages.push(Message::ReportsTaken(ReportsTaken { sequence }));
         }
         if outbox.acknowledges_heartbeat {
-            // This tells the agent whether the leader moves its tasks away when the machine shuts down. Below
-            // feature level 5, the state cannot record a shutdown.
+            // The leader moves the tasks away when the machine shuts down.
             let is_single_server = super::start_order::is_single_server(context.state);
-            let releases_tasks = context.state.level() >= Level::NODE_SHUTDOWN;
-            messages.push(Message::HeartbeatTaken(HeartbeatTaken { releases_tasks, is_single_server }));
+            messages.push(Message::HeartbeatTaken(HeartbeatTaken { releases_tasks: true, is_single_server }));
         }
         // An empty message tells the node that it is no longer a candidate for the floating address.
         if outbox.floating_address || (outbox.welcome && context.floating_part.is_some()) {
