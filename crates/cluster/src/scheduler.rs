@@ -25,6 +25,7 @@ mod failures;
 mod fragmentation;
 mod global_tasks;
 mod group;
+mod legacy;
 mod neighbours;
 mod new_paths;
 mod node_queue;
@@ -191,9 +192,7 @@ pub fn schedule(state: &State) -> Decisions {
     defer_for_pre_start(state, &groups, &mut decisions.placed);
     decisions.taking_volumes =
         decisions.placed.extract_if(.., |(task, _)| state.has_waiting_volumes(*task)).collect();
-    for unplaced in &mut decisions.unplaced {
-        unplaced.lower_to(state.level());
-    }
+    decisions.lower_to(state.level());
     obsolete_reasons.extend(decisions.obsolete_reasons.drain(..));
     decisions.obsolete_reasons = obsolete_reasons.into_iter().collect();
     decisions

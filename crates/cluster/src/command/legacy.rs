@@ -9,7 +9,6 @@ use crate::{
         Hindrances, ImageCheckResult, NotifyChange, PortBinding, ProjectContent, ProxyRecord, StackSpec,
         StandbyDelay,
     },
-    scheduler::UnplacedGroup,
 };
 use std::sync::Arc;
 
@@ -219,11 +218,5 @@ impl StandbyDelay {
         if level < Level::DELAY_CAUSES {
             self.cause = None;
         }
-    }
-}
-
-impl UnplacedGroup {
-    pub(crate) fn lower_to(&mut self, level: Level) {
-        self.is_wait &= level >= Level::DEPENDENCY_WAITS;
     }
 }

@@ -51,7 +51,7 @@ impl Steps {
         if level < Level::EXCLUSIVE_DATA {
             steps.start_replacement = start_replacement;
         }
-        // The state does not contain the time at which a task was asked to stop, so no wait would have an end.
+        // The state lacks the time at which a task was asked to stop, so no delay would have an end.
         if level < Level::STOP_TIMES {
             steps.find_drain_delay = |_, _| None;
             steps.find_removal_delay = |_| None;

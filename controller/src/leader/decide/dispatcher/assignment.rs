@@ -562,7 +562,6 @@ mod tests {
 
     #[test]
     fn only_a_task_that_was_never_healthy_survives_an_unhealthy_start() {
-        use super::super::legacy::lower_messages;
         use wharf_proto::v1::controller_message::Message;
 
         let mut fixture = Fixture::new();
@@ -571,7 +570,7 @@ mod tests {
         let survives = |fixture: &Fixture| {
             let full = Assignment::new(node, 1, 1).build_full(&fixture.state, [task], &NO_DRAINING);
             let mut messages = vec![Message::Full(full)];
-            lower_messages(&mut messages, fixture.state.level());
+            super::super::legacy::lower_messages(&mut messages, fixture.state.level());
             matches!(&messages[0], Message::Full(full) if full.tasks[0].survives_unhealthy_start)
         };
         assert!(!survives(&fixture), "the level is too low");
