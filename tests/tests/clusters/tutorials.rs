@@ -129,6 +129,46 @@ fn an_application_is_updated_and_returns_with_its_data() {
 }
 
 #[test]
+fn plans_and_updates_print_what_the_pages_show() {
+    let cluster = start_cluster(Options { controllers: 1, agents: 1, ..Options::default() });
+    add_nginx(&cluster);
+    for image in ["web:1", "web:2", "web:3", "worker:1", "worker:2"] {
+        let version = format!("--build-arg=VERSION={}", image.split_once(':').unwrap().1);
+        cluster.run_ok(&["build", "-t", &format!("shop-{image}"), &version, &format!("{FILES}/shop")]);
+    }
+    let disk = cluster.path("disk");
+    let replacements = [("/mnt/disk/db", disk.as_str())];
+    let updates = ["An update, step by step", "An update that crashes", "Taking a release back yourself"];
+    let mut readers = Vec::new();
+    for (page, headings, replacements) in [
+        ("docs/rollouts.md", &updates[..], &[][..]),
+        ("docs/plans.md", &["A first plan", "What a change does to data"], &[]),
+        ("docs/stopping.md", &["What starts a stopped service"], &[]),
+        ("docs/project-files.md", &["Files that containers read"], &[]),
+        ("docs/volumes.md", &["A missing disk"], &replacements),
+    ] {
+        let mut reader = Reader::open(&cluster, page, replacements);
+        for heading in headings {
+            reader.follow(heading);
+        }
+        reader.run("wharf rm shop --volumes --yes");
+        readers.push(reader);
+    }
+}
+
+#[test]
+fn each_page_that_shows_an_output_is_followed() {
+    for entry in fs::read_dir(format!("{FILES}/../../docs")).unwrap() {
+        let path = entry.unwrap().path();
+        let page = if path.is_file() { fs::read(&path).unwrap() } else { continue };
+        let page = String::from_utf8_lossy(&page);
+        let name = format!("\"docs/{}\"", path.file_name().unwrap().to_str().unwrap());
+        assert!(!page.contains("\n    $ "), "{name} shows an output outside of a block `console`");
+        assert!(!page.contains("```console") || include_str!("tutorials.rs").contains(&name), "{name}");
+    }
+}
+
+#[test]
 fn a_database_is_dumped_and_gets_a_new_major_version() {
     let cluster = start_cluster(Options { controllers: 1, agents: 1, ..Options::default() });
     let mut readers =

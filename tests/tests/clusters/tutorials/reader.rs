@@ -85,10 +85,6 @@ impl<'a> Reader<'a> {
                 exit_code = code.parse().unwrap();
             } else if comment == Some("not run") {
                 next = self.find_line(self.find_line(next, |line| !line.is_empty()), str::is_empty);
-            } else if let Some(command) = line.strip_prefix("    $ ") {
-                printed += &self.run(command);
-                // The rest of the block is an example of its output.
-                next = self.find_line(next, str::is_empty);
             } else if line.starts_with("    ") {
                 let end = self.find_line(next - 1, |line| !line.ends_with(['|', '\\'])) + 1;
                 printed += &self.run(self.lines[next - 1..end].join("\n").trim());
