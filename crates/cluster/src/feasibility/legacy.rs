@@ -77,7 +77,7 @@ impl Steps for BelowLevel9 {
             return Vec::new();
         }
         if level >= Level::SHARED_PATHS {
-            let paths = &mut locations.shared_paths;
+            let paths = &locations.shared_paths;
             for key in paths.list_new_keys(candidate) {
                 paths.read_stack(&key.service.stack, |_| true);
                 paths.add_directory(&key, node);

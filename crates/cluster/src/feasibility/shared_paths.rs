@@ -197,7 +197,7 @@ impl<'a> SharedPaths<'a> {
         }
     }
 
-    pub(super) fn add_directory(&mut self, key: &DirectoryKey, node: NodeId) {
+    pub(super) fn add_directory(&self, key: &DirectoryKey, node: NodeId) {
         let node_name = self.state.node_name(node).into();
         let directory =
             SlotDirectory { key: key.clone(), node, node_name, evidence: DirectoryEvidence::Placed };
