@@ -10,6 +10,8 @@ pub mod controllers;
 pub mod dns;
 mod engine;
 mod error;
+#[cfg(test)]
+mod fixtures;
 mod history;
 pub mod host;
 pub mod images;

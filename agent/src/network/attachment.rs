@@ -309,3 +309,17 @@ impl AttachmentStore {
         self.directory.join(format!("{task}.json"))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::StoredNode;
+
+    #[test]
+    fn the_attachments_of_levels_8_and_9_are_read() {
+        for node in [8, 9].map(StoredNode::unpack) {
+            let loaded = AttachmentStore::new(&node.find("run/network")).load().unwrap();
+            assert_eq!(loaded.len(), node.read_json::<Attachment>("run/network/*.json").len());
+        }
+    }
+}

@@ -161,6 +161,7 @@ fn hash_password(file: &[u8]) -> Option<[u8; 32]> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fixtures::StoredNode;
 
     #[test]
     fn a_password_is_one_line_in_any_form_that_editors_save() {
@@ -179,5 +180,12 @@ mod tests {
         assert_ne!(config.problem, "");
         config.apply(ProxyNews::default());
         assert_eq!(config.problem, "");
+    }
+
+    #[test]
+    fn the_configurations_of_levels_8_and_9_are_read() {
+        for node in [8, 9].map(StoredNode::unpack) {
+            assert_eq!(node.read_json::<ProxyConfig>("run/secrets/proxy")[0].ports.len(), 2);
+        }
     }
 }

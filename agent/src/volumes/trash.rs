@@ -147,6 +147,7 @@ impl Trash {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fixtures::StoredNode;
 
     #[test]
     fn a_deleted_volume_stays_for_two_days_and_never_replaces_another() {
@@ -177,5 +178,15 @@ mod tests {
         assert!(!trash.expire(end - minute).unwrap());
         assert!(trash.expire(end + minute).unwrap());
         assert_eq!(list(), []);
+    }
+
+    #[test]
+    fn a_deleted_volume_of_level_9_comes_back() {
+        let node = StoredNode::unpack(9);
+        let trash = Trash::of(&node.find("data/volumes"));
+        let deleted = trash.list().unwrap().remove(0);
+        assert_eq!(deleted.name, "old");
+        trash.undelete(&trash.find(deleted.id).unwrap().unwrap(), "old").unwrap();
+        assert_eq!(fs::read_to_string(node.find("data/volumes/old/_data/file")).unwrap(), "deleted\n");
     }
 }

@@ -135,3 +135,18 @@ impl PreparedContainer {
         CreateRequest { spec: self.container.clone(), runtime: self.runtime.clone(), log: self.log.clone() }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::StoredNode;
+
+    #[test]
+    fn the_containers_of_levels_8_and_9_keep_their_writers() {
+        for node in [8, 9].map(StoredNode::unpack) {
+            let containers = node.read_json::<PreparedContainer>(&format!("run/tasks/*/{FILE_NAME}"));
+            let mut writers = containers.iter().filter_map(|container| container.writer.as_ref());
+            assert!(writers.any(|writer| writer.name == "shop/db.1"));
+        }
+    }
+}

@@ -76,3 +76,15 @@ fn read_view(file: &Path) -> io::Result<Option<ClusterView>> {
     let Some(bytes) = if_exists(std::fs::read(file))? else { return Ok(None) };
     Ok(Some(serde_json::from_slice(&bytes)?))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::StoredNode;
+
+    #[test]
+    fn the_copy_of_level_9_has_its_networks() {
+        let views = StoredNode::unpack(9).read_json::<ClusterView>("data/lasting-networks.json");
+        assert!(!views[0].networks.is_empty() && !views[0].services.is_empty(), "{views:?}");
+    }
+}

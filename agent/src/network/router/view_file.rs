@@ -90,6 +90,7 @@ fn format_header(whole_view: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fixtures::StoredNode;
     use crate::network::test_updates::RandomUpdates;
 
     #[test]
@@ -117,5 +118,13 @@ mod tests {
         let empty = ClusterView::default();
         fs::write(directory.path().join(WHOLE_VIEW), serde_json::to_vec(&empty).unwrap()).unwrap();
         assert_eq!(file.load(), empty);
+    }
+
+    #[test]
+    fn the_views_of_levels_8_and_9_are_read() {
+        for node in [8, 9].map(StoredNode::unpack) {
+            node.read_json::<ClusterView>(&format!("run/{WHOLE_VIEW}"));
+            assert_eq!(ViewFile::new(&node.find("run")).load().tasks.len(), 3);
+        }
     }
 }

@@ -97,3 +97,21 @@ impl DataRoot {
         Ok(result)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::StoredNode;
+    use crate::volumes::directory::{RECORD_NAME, Record};
+
+    #[test]
+    fn the_records_of_levels_8_and_9_keep_the_delivered_file_and_the_choice() {
+        let locate = |name: &str| format!("data/volumes/shop_dir.files/_data/{name}");
+        for node in [8, 9].map(StoredNode::unpack) {
+            let record = node.read_json::<Record>(&locate(RECORD_NAME)).remove(0);
+            assert!(matches!(record["content/settings"].content, Content::File { size: 8, .. }));
+        }
+        let edits = StoredNode::unpack(9).read_json::<Edits>(&locate(EDITS_NAME)).remove(0);
+        assert_eq!(edits.0["content/settings"].choice, Some(Side::Container));
+    }
+}

@@ -3,6 +3,7 @@
 
 mod returns;
 mod space;
+mod stored;
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs::{self, File};

@@ -85,6 +85,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::fixtures::StoredNode;
 
     fn write(directory: &Path, copy: &str, time: u64) -> Value {
         let record = json!({ "copy": copy, "copied_at": time, "contacted_at": time + 1 });
@@ -135,5 +136,13 @@ mod tests {
                 assert_eq!(write(directory, "a", 30), read(directory), "{position}");
             }
         }
+    }
+
+    #[test]
+    fn the_times_of_level_9_renew_their_record() {
+        let node = StoredNode::unpack(9);
+        let stored = node.read_json::<wharf_standby::Record>("data/volumes/.standby/*/record.json").remove(0);
+        let renewed = read(&node.find("data/volumes/.standby/*"));
+        assert!(renewed["contacted_at"].as_u64() > json!(stored)["contacted_at"].as_u64(), "{renewed}");
     }
 }

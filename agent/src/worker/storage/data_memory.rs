@@ -187,6 +187,7 @@ impl Memory {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fixtures::StoredNode;
 
     #[test]
     fn a_new_path_waits_only_for_a_disk_that_is_missing() {
@@ -210,5 +211,15 @@ mod tests {
         memories.change_here(&identify_path(&disk.join("db")), |memory| memory.is_missed = true);
         let around = memories.infer_sighting(directory.path()).unwrap();
         assert_eq!(look_at(directory.path(), &around).unwrap().bare_mount_point, Some(disk));
+    }
+
+    #[test]
+    fn the_memories_of_level_9_are_found_and_name_the_written_path() {
+        let node = StoredNode::unpack(9);
+        node.read_json::<Memory>("data/seen-data/*");
+        let [found] = &list_written(&node.find("data").join(DIRECTORY))[..] else { panic!("not one path") };
+        assert_eq!((found.service.as_str(), found.slot), ("shop/db", 1));
+        let file = DataMemory::open(&node.find("data")).locate(&identify_path(Path::new(&found.path)));
+        assert_eq!(read_file(&file).sighting.unwrap().names, ["logo"]);
     }
 }

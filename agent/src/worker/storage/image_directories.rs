@@ -194,6 +194,7 @@ pub(super) fn rescue_kept_data(volumes: &Path, task: TaskId, paths: Option<&[Str
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fixtures::StoredNode;
 
     /// Creates the used directory of a task, with one file of the image.
     fn create(volumes: &Path, task: u64, image: &str) -> ImageDirectory {
@@ -284,5 +285,25 @@ mod tests {
         let read = |name: &str| fs::read_to_string(dir.path().join(name).join("_data/rows")).unwrap();
         assert_eq!([read("shop_db_data-1"), read("shop_db_data-1.4")], ["3", "4"]);
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 3, "the two volumes, and .anonymous");
+    }
+
+    #[test]
+    fn the_marks_of_levels_8_and_9_keep_their_hashes() {
+        for node in [8, 9].map(StoredNode::unpack) {
+            let [mark] = &node.read_json::<Mark>(&format!("data/volumes/.anonymous/*/*/{MARK_FILE}"))[..]
+            else {
+                panic!("not one directory");
+            };
+            assert_eq!((mark.path.as_str(), mark.is_used), ("/scratch", true));
+            // With another hash, the image's own files would count as written data.
+            let data = FileHandle::open_local(
+                &node.find("data/volumes/.anonymous/*/*/_data"),
+                /* follow */ false,
+            );
+            assert_eq!(
+                mark.unwritten_hash,
+                Some(hash_files(Some(data.unwrap()), &mark.mount_points).unwrap())
+            );
+        }
     }
 }

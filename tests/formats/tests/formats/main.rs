@@ -5,6 +5,7 @@ mod agent_store;
 mod fixtures;
 mod level7;
 mod level8;
+mod level9;
 mod one_directory;
 mod stored_data;
 mod writer;

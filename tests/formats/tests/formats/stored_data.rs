@@ -1,4 +1,4 @@
-//! Checks that the programs can read data of released versions, whose clusters had feature level 3 to 8: a
+//! Checks that the programs can read data of released versions, whose clusters had feature level 3 to 9: a
 //! log, an agent's database and a client's contexts.
 
 use crate::fixtures::{locate, open_backup, unpack};
@@ -19,7 +19,7 @@ struct StoredData {
     controller: &'static str,
 }
 
-const RELEASED: [StoredData; 6] = [
+const RELEASED: [StoredData; 7] = [
     StoredData {
         level: Level::THIRD,
         tasks: &["run/once.1", "shop/agent.a1", "shop/web.2"],
@@ -54,6 +54,12 @@ const RELEASED: [StoredData; 6] = [
         level: Level::EIGHTH,
         tasks: &["blog/web.1", "shop/cache.2", "shop/db.1", "shop/ledger.1", "shop/wiki.1"],
         running: 8,
+        controller: "10.88.0.11:7400",
+    },
+    StoredData {
+        level: Level::NINTH,
+        tasks: &["more/ledger.1", "notes/notes.1", "shop/db.1", "shop/wiki.1"],
+        running: 7,
         controller: "10.88.0.11:7400",
     },
 ];
@@ -102,8 +108,8 @@ fn the_logs_of_released_versions_give_the_same_state() {
 }
 
 #[test]
-fn the_snapshots_in_logs_since_level_7_have_the_objects_of_the_backups() {
-    RELEASED.iter().filter(|data| data.level >= Level::SEVENTH).for_each(check_restored_log);
+fn the_snapshots_in_logs_of_levels_7_and_8_have_the_objects_of_the_backups() {
+    RELEASED.iter().filter(|data| matches!(data.level.0, 7 | 8)).for_each(check_restored_log);
 }
 
 fn check_restored_log(data: &StoredData) {

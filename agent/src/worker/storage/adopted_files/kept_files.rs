@@ -330,6 +330,7 @@ impl Worker {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fixtures::StoredNode;
 
     #[test]
     fn files_that_were_set_aside_keep_their_directory() {
@@ -338,5 +339,25 @@ mod tests {
         assert_eq!(find_free_name(&first), first);
         fs::create_dir(&first).unwrap();
         assert_eq!(find_free_name(&first), directory.path().join("shop_web.1-5-2"));
+    }
+
+    #[test]
+    fn the_adopted_files_of_level_9_keep_their_holder_and_can_return() {
+        let node = StoredNode::unpack(9);
+        let holders = node.read_json::<Holder>("data/adopted-files/holders/*");
+        assert!(holders.iter().any(|holder| holder.service == "notes/notes"));
+        assert_eq!(node.read_json::<Origin>(&format!("data/adopted-files/kept/*/{ORIGIN}"))[0].slot, 1);
+
+        let root = tempfile::tempdir().unwrap();
+        fs::create_dir(root.path().join("etc")).unwrap();
+        fs::write(root.path().join("etc/group"), "").unwrap();
+        load_changed_files(
+            &node.find("data/adopted-files/kept/diary_diary.1-*"),
+            root.path(),
+            &map_ids(None),
+        )
+        .unwrap();
+        assert_eq!(fs::read_to_string(root.path().join("own/rows")).unwrap(), "diary\n");
+        assert!(!root.path().join("etc/group").exists(), "the container has deleted it");
     }
 }

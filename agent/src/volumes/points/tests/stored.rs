@@ -1,0 +1,51 @@
+//! Points and snapshots that a real agent of feature level 9 has stored.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use tokio_util::sync::CancellationToken;
+use wharf_cluster::model::DataId;
+
+use crate::fixtures::StoredNode;
+use crate::volumes::points::{Live, Return, Store};
+use crate::volumes::snapshots::Snapshots;
+
+#[test]
+fn a_point_of_level_9_and_the_data_that_its_return_has_set_aside_come_back() {
+    let node = StoredNode::unpack(9);
+    let (volumes, data) = (node.find("data/volumes"), node.find("data/volumes/shop_data/_data"));
+    let store = Store::of(&volumes, &DataId::parse("shop_data"));
+    let [point, aside] = &store.list_headers().unwrap()[..] else { panic!("not two points") };
+    assert_eq!(aside.set_aside_for, point.summary.name);
+    assert!(store.has_begun_return(&aside.summary.name).unwrap());
+
+    for (header, text) in [(aside, "later"), (point, "saved")] {
+        fs::remove_file(data.join("link")).unwrap();
+        fs::remove_dir_all(data.join("logs")).unwrap();
+        let live = Live::open(&data, &volumes, CancellationToken::new()).unwrap();
+        let step = Return { store: &store, live: &live, point: &header.summary.name };
+        let previous = format!("before-{text}");
+        step.prepare().unwrap().check().unwrap();
+        step.set_aside(&previous).unwrap();
+        step.replace(&previous).unwrap();
+
+        assert_eq!(fs::read_to_string(data.join("file")).unwrap().trim(), text);
+        assert_eq!(fs::read_link(data.join("link")).unwrap(), Path::new("file"));
+        assert!(fs::read(data.join("logs/large")).unwrap() == b"y\n".repeat(1_000_000));
+        let [file, large, twin] =
+            ["file", "logs/large", "twin"].map(|name| data.join(name).metadata().unwrap());
+        assert_eq!((file.uid(), file.gid(), large.ino()), (70, 71, twin.ino()));
+    }
+}
+
+#[test]
+fn of_the_snapshots_of_level_9_only_that_of_the_restore_expires() {
+    let node = StoredNode::unpack(9);
+    let snapshots = Snapshots::of(&node.find("data/volumes"), "shop_data");
+    let names = Vec::from_iter(snapshots.list().unwrap().into_iter().map(|snapshot| snapshot.id));
+    assert_eq!(names.len(), 2, "{names:?}");
+    for name in names {
+        assert_eq!(snapshots.find_expiring(&name).is_some(), name != "one", "{name}");
+    }
+}

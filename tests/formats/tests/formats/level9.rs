@@ -1,0 +1,54 @@
+//! Checks that the present code understands the data that is new in feature level 9.
+//! `fixtures/level9/README.md` describes the files, and names the tests of the agent that read the others.
+
+use crate::fixtures::{open_backup, restore_state, start_cluster, unpack, unpack_repository};
+use std::fs;
+use wharf_cluster::{
+    model::{DataId, ServiceName},
+    state::SnapshotItem,
+};
+use wharf_proto::v1::{AdoptionPhase, AdoptionRecord};
+
+#[test]
+fn the_state_keeps_its_points_stops_paths_deleted_volumes_and_adoptions() {
+    let state = open_backup(9).state().unwrap();
+    let points = Vec::from_iter(state.stack("shop").unwrap().list_points().map(|(_, point)| point));
+    assert_eq!(points.len(), 2, "{points:?}");
+    assert!(points.iter().all(|point| point.covers(&DataId::parse("shop_data"))), "{points:?}");
+    assert_eq!(points.iter().filter(|point| point.restores.is_some()).count(), 1, "{points:?}");
+
+    let is_stopped =
+        |name: &str| state.is_stopped(state.service_named(&ServiceName::new("more", name)).unwrap());
+    assert!(is_stopped("cache") && !is_stopped("admin"));
+    assert!(state.snapshot_items().any(|item| {
+        matches!(item, SnapshotItem::Path(path, record) if path.ends_with("/uploads") && record.is_written())
+    }));
+    assert_eq!(state.deleted_volumes().count(), 1);
+    assert_eq!(Vec::from_iter(state.adoptions().map(|adoption| &adoption.project)), ["diary", "notes"]);
+}
+
+#[test]
+fn the_record_of_an_adoption_has_the_progress_of_its_node() {
+    let directory = tempfile::tempdir().unwrap();
+    unpack("level9/node.tar.gz", directory.path());
+    let bytes = fs::read(directory.path().join("data/adoptions/notes.record")).unwrap();
+    let record: AdoptionRecord =
+        prost::Message::decode(bytes.strip_prefix(b"wharf adoption 1\n").unwrap()).unwrap();
+    assert_eq!((&*record.stack, record.phase()), ("notes", AdoptionPhase::Adopted));
+    assert_eq!(record.moved_containers, [record.containers[0].id.as_str()]);
+}
+
+#[test]
+fn a_volume_and_the_state_return_from_the_repository() {
+    let mut cluster = start_cluster(1);
+    cluster.run_line(&format!("backup {}", unpack_repository(&cluster, 9)));
+    cluster.run_line("volume create shop_data --node a1");
+    cluster.run_line("volume restore shop_data --backup latest --yes");
+    let file = cluster.agent_dirs(0).1.join("volumes/shop_data/_data/file");
+    assert_eq!(fs::read_to_string(file).unwrap(), "saved\n");
+
+    cluster.kill_agent(0);
+    fs::remove_dir_all(cluster.path("repository")).unwrap();
+    restore_state(&mut cluster, 9);
+    assert!(cluster.run_line("get services").contains("more/ledger"));
+}
