@@ -5,6 +5,7 @@
 //! Tasks are not simulated: a node counts as a writer whenever its shim would let a container run.
 
 pub mod leases;
+pub mod waivers;
 
 use crate::{
     checks::{Check, Checked, Violation},
@@ -148,6 +149,8 @@ struct Run {
     messages: Vec<(u64, usize, usize, Message)>,
     has_faults: bool,
     has_arbiters: bool,
+    /// True once a user has asked for a failover, which `max_loss` does not limit.
+    accepts_any_loss: bool,
     switches: Switches,
 }
 
@@ -170,6 +173,7 @@ impl Run {
             messages: Vec::new(),
             has_faults: false,
             has_arbiters,
+            accepts_any_loss: false,
             switches: Switches::default(),
         };
         run.execute(Command::RaiseLevel { to: Level::NEWEST })?;
@@ -239,7 +243,7 @@ impl Run {
         let reported = failover.count_lost_seconds() * 1000;
         let is_true = real_loss <= reported + slack && failover.copied.0 <= copy + slack;
         let describe = || format!("{failover:?} has the data of {copy}, and loses {real_loss}");
-        require(is_true && reported <= MAX_LOSS, Check::DataLost, describe)
+        require(is_true && (reported <= MAX_LOSS || self.accepts_any_loss), Check::DataLost, describe)
     }
 
     fn send(&mut self, from: usize, to: usize, message: Message) {

@@ -8,6 +8,7 @@ use wharf_sim::scenario::{
         Outage,
         leases::{Renewer, Trouble, count_kills},
         measure_standby_failover, run_standby_outage, run_standby_scenario,
+        waivers::{run_waived_outage, run_waiver_scenario},
     },
 };
 
@@ -33,6 +34,19 @@ fn a_volume_never_has_two_writers_and_loses_only_what_is_reported() {
 fn the_loss_of_all_controllers_or_of_the_standby_stops_no_writer() {
     run_standby_outage(Outage::Controllers).unwrap();
     run_standby_outage(Outage::Standby).unwrap();
+}
+
+#[test]
+fn a_waived_lease_stops_no_writer_and_allows_no_second_one() {
+    run_waived_outage(/* is_stall */ false).unwrap();
+    run_waived_outage(/* is_stall */ true).unwrap();
+    let mut failovers = 0;
+    for seed in list_seeds(18, Share::All) {
+        let switches =
+            run_waiver_scenario(seed).unwrap_or_else(|violation| panic!("seed {seed}: {violation:?}"));
+        failovers += switches.failovers;
+    }
+    assert!(failovers > 0);
 }
 
 #[test]
