@@ -11,7 +11,7 @@ use wharf_cluster::{
     },
     releases::{
         Kept, RiskKind, find_undo_risk, list_kept_by_release, plan_service_undo, plan_stack_undo,
-        returns_in_any_case,
+        shares_all_data_with_canary,
     },
     state::{Candidate, State, check_placement_rules},
 };
@@ -143,7 +143,7 @@ pub fn drop_failed_versions(problem: &mut Problem, state: &State, service: &Serv
                 && has_place(state, service, &template.spec)
         })
     });
-    if returns_in_any_case(state, service) {
+    if shares_all_data_with_canary(state, service) {
         return;
     }
     let mut may_be_converted = false;

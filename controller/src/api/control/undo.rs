@@ -21,7 +21,7 @@ use wharf_cluster::{
     releases::{
         DataRisk, RiskKind, check_service_undo, create_undo, find_undo_risk, list_kept_by_plan,
         plan_acceptance, plan_service_undo, plan_stack_acceptance, plan_stack_undo,
-        points::check_no_automatic_return, returns_in_any_case,
+        points::check_no_automatic_return, shares_all_data_with_canary,
     },
     state::{Rejection, State},
 };
@@ -155,7 +155,7 @@ fn create_command(
 
 /// Returns false if the cluster itself would take a risk after a failure. A warning is enough then.
 fn needs_consent(state: &State, risk: &DataRisk) -> bool {
-    state.service_named(&risk.service).is_some_and(|service| !returns_in_any_case(state, service))
+    state.service_named(&risk.service).is_some_and(|service| !shares_all_data_with_canary(state, service))
 }
 
 /// Returns the error for a client that has shown no warning. Released clients cannot send a consent.

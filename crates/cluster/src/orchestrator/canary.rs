@@ -5,7 +5,7 @@
 //!
 //! * Usually it runs beside the slot's old task, so that a rollback need not start a container.
 //! * A canary that writes to volumes replaces the old task, because only one task of a slot may write at a
-//!   time.
+//!   time. If that data is the slot's own, no old task returns to it, because it may have been converted.
 //!
 //! The old tasks are restarted and moved as if there was no update.
 
@@ -17,7 +17,8 @@ use super::{
 };
 use crate::{
     ids::Timestamp,
-    model::{DesiredState, Task, TaskState},
+    model::{DesiredState, Slot, Task, TaskState},
+    releases::shares_all_data_with_canary,
     state::dependency,
 };
 use std::sync::Arc;
@@ -62,11 +63,50 @@ pub(super) fn reconcile(context: &Context<'_>, slots: &[SlotTasks<'_>], changes:
     for (position, slot) in slots.iter().enumerate() {
         if position < count {
             reconcile_slot_with_canary(context, slot, writes_data, changes);
+        } else if has_data_of_canary(context, slot) {
+            restart::reconcile_slot(context, slot.all, changes);
         } else {
             stop_canaries(slot, /* kept */ None, changes);
             keep_old_task(context, &slot.old, changes);
         }
     }
+}
+
+/// Returns whether a canary has replaced the old task of a slot, and may have changed the slot's own data.
+fn has_data_of_canary(context: &Context<'_>, slot: &DividedSlot<'_, '_>) -> bool {
+    let Context { state, service, .. } = *context;
+    let is_replaced = slot.old.wanted().next().is_none()
+        && slot.all.tasks.last().is_some_and(|task| service.is_canary(task));
+    let may_have_written = |task: &Task| {
+        task.node.is_some()
+            && !task.status.never_started
+            && state
+                .list_task_data(task)
+                .iter()
+                .any(|mount| mount.is_writable && state.may_be_written(&mount.data))
+    };
+    is_replaced
+        && !shares_all_data_with_canary(state, service)
+        && (slot.canaries.tasks.iter().any(|task| may_have_written(task))
+            || find_writing_canary(context, slot.all.slot).is_some())
+}
+
+/// Returns the version of a canary whose image has last written the own data of a slot. The record of the
+/// data outlives the tasks of a slot that was scaled down.
+pub(super) fn find_writing_canary(context: &Context<'_>, slot: Slot) -> Option<u64> {
+    let Context { state, service, .. } = *context;
+    let rollout = service.rollout.as_ref()?;
+    if !service.runs_canary() || shares_all_data_with_canary(state, service) {
+        return None;
+    }
+    let old = &context.template(rollout.from)?.container;
+    let mounts = state.list_data_mounts(&service.name, old, slot);
+    let mut writers = mounts.iter().filter_map(|mount| state.find_data(&mount.data)?.find_last_writer());
+    let writer = writers.find(|writer| writer.slot == slot && *writer.image != *old.image)?;
+    let has_image = |version: &u64| {
+        context.template(*version).is_some_and(|found| *found.container.image == *writer.image)
+    };
+    rollout.canary_versions.iter().copied().rfind(has_image)
 }
 
 /// Ensures that a slot has one canary. Its old task continues, unless the canary writes data.

@@ -106,6 +106,7 @@ fn add_slots(
         );
         let version = context
             .find_good_version(slot)
+            .or_else(|| canary::find_writing_canary(context, slot))
             .unwrap_or_else(|| *usual_version.get_or_init(|| fallback::choose_version(context)));
         changes.create_task(context.service.id, slot, version, start);
     }

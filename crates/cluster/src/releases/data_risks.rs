@@ -10,7 +10,8 @@ use crate::{
     event::Event,
     handlers::derive_rollback,
     model::{
-        DataId, ImageParts, Progress, Service, ServiceName, ServiceSpec, Stack, has_same_digest, strip_digest,
+        DataId, ImageParts, Progress, Service, ServiceName, ServiceSpec, Slot, Stack, has_same_digest,
+        strip_digest,
     },
     planted_bugs::{self, Bug},
     state::{
@@ -90,11 +91,15 @@ pub fn find_undo_risk(state: &State, rollback: &Rollback) -> Option<DataRisk> {
     list_risks(state, rollback, &events).into_iter().find(|risk| *risk.service.service == *named)
 }
 
-/// Returns whether the cluster returns a service whatever it has done to its data. The slot of a rejected
-/// canary gets the old version anyway, and Swarm's rollback knows nothing of data.
+/// Returns whether a service runs a canary that can write only to data which its old tasks use at the same
+/// time. To keep such a canary would protect nothing.
 #[must_use]
-pub fn returns_in_any_case(state: &State, service: &Service) -> bool {
-    service.runs_canary() || !state.follows_compose(service)
+pub fn shares_all_data_with_canary(state: &State, service: &Service) -> bool {
+    let rollout = service.rollout.as_ref().filter(|_| service.runs_canary());
+    let Some(old) = rollout.and_then(|rollout| service.templates.get(&rollout.from)) else { return false };
+    let of_other_slot = state.list_data_mounts(&service.name, &old.spec.container, Slot::Replica(2));
+    let own = state.list_data_mounts(&service.name, &service.spec.template.container, Slot::Replica(1));
+    own.iter().all(|mount| !mount.is_writable || of_other_slot.iter().any(|other| other.data == mount.data))
 }
 
 /// Returns the first risk of each service in a rollback with these `events`. For an existing service, a

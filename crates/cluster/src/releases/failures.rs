@@ -1,7 +1,7 @@
 //! Decides whether the failure of a service is rolled back.
 
 use super::{
-    data_risks::returns_in_any_case,
+    data_risks::shares_all_data_with_canary,
     plan::{explain_no_change, limit_restored_routes, plan_rollback},
     points::returns::plan_automatic_return,
     scope::list_abandoned,
@@ -93,7 +93,7 @@ pub(crate) fn plan_automatic_rollback(
     {
         return Err(RollbackObstacle::ChangedByHand);
     }
-    let forces_subject = returns_in_any_case(state, service);
+    let forces_subject = shares_all_data_with_canary(state, service);
     let scope =
         Scope { state, stack, releases: &releases, subject: Some(name), forces_subject, restores: None };
     let failure = Failure { service: name.to_owned(), message: message.to_owned() };

@@ -2,7 +2,7 @@
 //! The caller checks the user's rights on the resulting command.
 
 use super::{
-    data_risks::{RiskKind, find_undo_risk, returns_in_any_case},
+    data_risks::{RiskKind, find_undo_risk, shares_all_data_with_canary},
     left_failures::find_left_failure,
     plan::{explain_no_change, plan_rollback},
     scope::list_abandoned,
@@ -34,7 +34,9 @@ pub(super) fn create_undo(state: &State, name: &ServiceName, to: Option<u64>) ->
 pub fn check_service_undo(state: &State, rollback: &Rollback) -> Result<(), Rejection> {
     if let Some(risk) = find_undo_risk(state, rollback)
         && matches!(risk.kind, RiskKind::SecondWriter(_))
-        && state.service_named(&risk.service).is_some_and(|service| !returns_in_any_case(state, service))
+        && state
+            .service_named(&risk.service)
+            .is_some_and(|service| !shares_all_data_with_canary(state, service))
     {
         return Err(Rejection::Precondition(format!(
             "service {} cannot return alone: {}. Nothing was changed. Apply a file in which the other \

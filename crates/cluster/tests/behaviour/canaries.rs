@@ -12,11 +12,12 @@ use wharf_cluster::{
     diff::diff_specs,
     ids::TaskId,
     model::{
-        Availability, Canary, CanaryVerdict, Quota, RestartCondition, RolloutState, ServiceSpec, StackSpec,
-        Task,
+        Availability, Canary, CanaryVerdict, DataFinding, Quota, RestartCondition, RolloutState, ServiceSpec,
+        StackSpec, Task,
     },
     orchestrator::{ReconcileQueue, Scope, find_unreplaced_tasks, follow_drain, reconcile},
     preview::preview,
+    releases::create_undo,
 };
 use wharf_routes::control::Answers;
 
@@ -284,9 +285,46 @@ fn a_canary_that_writes_data_takes_one_slot_but_not_the_last() {
     assert_eq!(describe(&world), "1");
     assert!(awaits_promotion(&world.state, world.service(WEB)));
     request(&mut world, scale(2));
-    world.propose(create_verdict(&world, answer(9, 9, 0), answer(90, 0, 0))).unwrap();
-    world.run_for(1_000);
-    assert_eq!(describe(&world), "1 1");
+    assert_eq!(describe(&world), "1 3@10%");
+}
+
+/// Starts a canary on three replicas with this volume, and rejects it by its errors or by its end.
+fn reject_writer(volume: &str, finding: DataFinding, has_crashed: bool) -> World {
+    let mut world = World::at_newest_level(1);
+    world.agents.values_mut().for_each(|agent| agent.finding = Some(finding));
+    for image in ["web:1", "web:2"] {
+        let mounts = vec![volume_mount(volume)];
+        apply(&mut world, modify(create_web(image, 3), |spec| spec.template.container.mounts = mounts));
+    }
+    if has_crashed {
+        let canary = find_canary(&world).id;
+        fail(&mut world, canary);
+    } else {
+        world.propose(create_verdict(&world, answer(9, 9, 0), answer(90, 0, 0))).unwrap();
+    }
+    world.run_for(60_000);
+    world
+}
+
+#[test]
+fn no_old_task_starts_on_data_that_only_a_rejected_canary_has_had() {
+    const OWN: &str = "shop_data-{{.Task.Slot}}";
+    for has_crashed in [false, true] {
+        assert_eq!(describe(&reject_writer("shop_data", DataFinding::Written, has_crashed)), "1 1 1");
+        assert_eq!(describe(&reject_writer(OWN, DataFinding::Unwritten, has_crashed)), "1 1 1");
+
+        let mut world = reject_writer(OWN, DataFinding::Written, has_crashed);
+        let (state, message) = read_rollout(&world);
+        assert!(state == RolloutState::Paused && message.contains("may have converted"), "{message}");
+        assert_eq!(describe(&world), "1 1 2@0%");
+        request(&mut world, scale(2));
+        request(&mut world, scale(3));
+        assert_eq!(describe(&world), "1 1 2@0%", "the slot has returned with its data");
+        let undo = create_undo(&world.state, &WEB.parse().unwrap(), /* to */ None).unwrap();
+        request(&mut world, undo);
+        world.run_for(60_000);
+        assert_eq!(describe(&world), "1 1 1");
+    }
 }
 
 #[test]

@@ -13,8 +13,8 @@ use wharf_cluster::{
     command::{Command, Rollback},
     ids::Millis,
     model::{
-        BackupPolicy, Condition, DataFinding, FileKind, FileSpec, Mount, MountKind, Schedule, ServiceName,
-        ServiceSpec, StackSpec, StandbyPolicy, Submounts, VolumeSpec,
+        BackupPolicy, Condition, DataFinding, FailureAction, FileKind, FileSpec, Mount, MountKind, Schedule,
+        ServiceName, ServiceSpec, StackSpec, StandbyPolicy, Submounts, VolumeSpec,
     },
     preview::preview_command,
     releases::{
@@ -97,6 +97,22 @@ fn a_rename_returns_unless_it_came_with_another_image() {
             apply(&mut world, vec![("postgres", create_writer(image, source)), ("web", web)]);
             assert_eq!(describe(&world), expected, "{source}");
         }
+    }
+}
+
+#[test]
+fn a_service_of_swarm_keeps_an_image_that_has_started_on_its_data() {
+    for (finding, expected) in [(DataFinding::Written, "db=failing:17"), (DataFinding::Unwritten, "db=pg:16")]
+    {
+        let mut world = create_world(finding);
+        for image in ["pg:16", "failing:17"] {
+            let db = modify(create_writer(image, "shop_one"), |spec| {
+                spec.docker_settings = "{}".to_owned();
+                spec.update.failure_action = FailureAction::Rollback;
+            });
+            apply(&mut world, vec![("db", db)]);
+        }
+        assert_eq!(describe(&world), expected);
     }
 }
 

@@ -131,7 +131,8 @@ impl Releases {
     }
 }
 
-/// Returns whether a spec is that of a server with an outside image and data. A canary is to return.
+/// Returns whether a spec is that of a server with an outside image and data. A canary may share that
+/// data with old tasks, and then returns.
 fn can_convert(spec: &ServiceSpec) -> bool {
     spec.template.container.writes_data()
         && !spec.rollback_hints.is_built
