@@ -2,7 +2,8 @@
 //!
 //! A rollback restores the project's files, but must not hide data. Since the older template was written, one
 //! of its relative paths may have become a volume, or may have got volumes within it (see the parent module).
-//! The restored container has to mount these volumes, as the other containers of the stack do.
+//! The restored container has to mount these volumes, as the other containers of the stack do. Conversely, a
+//! restored container may bring a volume back, which the others then have to mount.
 //!
 //! A relative path (a *source*) is mounted in one of two ways. `MountKind::Project` has only the uploaded
 //! files of the project. `MountKind::Directory` is a volume, into which a `version` of these files is merged.
@@ -11,7 +12,10 @@
 
 use super::{Arrangement, PathVolume, find_inner_path, has_data};
 use crate::{
-    model::{ContainerSpec, DirectoryMount, Mount, MountKind, RolloutState, Service, Volume},
+    model::{
+        Binding, ContainerSpec, DirectoryMount, Mount, MountKind, RolloutState, Service, ServiceChange,
+        ServiceSpec, Stack, StackSpec, Volume,
+    },
     state::State,
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,14 +39,88 @@ pub(crate) fn mount_current_volumes(state: &State, service: &Service, older: &mu
         .chain(current.directory_mounts())
         .map(|mount| (mount.source.as_str(), mount))
         .collect();
+    mount_volumes(&arrangement, &current_mounts, older, |mount| match &mount.kind {
+        MountKind::Project { source, .. } => !mounts_only_project_files(current, source),
+        _ => true,
+    });
+}
+
+/// Lets all services of `spec`, the result of a rollback, see the volumes that it brings back. Returns the
+/// names of the services that it has changed.
+pub(crate) fn share_regained_volumes(state: &State, stack: &Stack, spec: &mut StackSpec) -> BTreeSet<String> {
+    let containers = spec.services.values().map(|service| &service.template.container);
+    let mounts = Vec::from_iter(containers.flat_map(ContainerSpec::directory_mounts).cloned());
+    let by_source: BTreeMap<&str, &DirectoryMount> =
+        mounts.iter().map(|mount| (mount.source.as_str(), mount)).collect();
+    let mut changed = BTreeSet::new();
+    for (name, declared) in &spec.volumes {
+        let Some(directory) = declared.directory.as_deref() else { continue };
+        // Each apply has given a volume that is in use, or has data, to all services that want it.
+        let is_regained = mounts.iter().any(|mount| mount.volume == *name)
+            && state.services_of(&stack.name).all(|service| !has_volume(&service.spec, name))
+            && state.volume(name).is_none_or(|volume| !has_data(state, volume));
+        if !is_regained {
+            continue;
+        }
+        let mut arrangement = Arrangement::default();
+        arrangement
+            .volumes
+            .insert(directory.path.clone(), PathVolume { name: name.clone(), spec: directory.clone() });
+        for (reader, service) in &mut spec.services {
+            // A volume on one node would take the other nodes from a global service.
+            if has_volume(service, name)
+                || (service.mode.is_global() && directory.binding != Binding::PerNode)
+            {
+                continue;
+            }
+            // A service that had only the project's files beside the volume has chosen that.
+            let earlier = match find_change_since(stack, reader, name) {
+                Some(change) => change.before.as_deref().cloned(),
+                None => Some(service.clone()),
+            };
+            mount_volumes(&arrangement, &by_source, &mut service.template.container, |mount| {
+                let MountKind::Project { source, .. } = &mount.kind else { return false };
+                earlier
+                    .as_ref()
+                    .is_none_or(|spec| !mounts_only_project_files(&spec.template.container, source))
+            });
+            if has_volume(service, name) {
+                changed.insert(reader.clone());
+            }
+        }
+    }
+    changed
+}
+
+fn has_volume(spec: &ServiceSpec, volume: &str) -> bool {
+    spec.template.container.directory_mounts().any(|mount| mount.volume == volume)
+}
+
+/// Returns the first change of `service` since the stack last had a volume.
+fn find_change_since<'a>(stack: &'a Stack, service: &'a str, volume: &str) -> Option<&'a ServiceChange> {
+    let had_volume =
+        |change: &ServiceChange| change.before.as_deref().is_some_and(|spec| has_volume(spec, volume));
+    let parting = stack.releases.iter().rfind(|release| release.services.values().any(had_volume))?;
+    let since = stack.list_changes(service).take_while(|(release, _)| release.number >= parting.number);
+    since.last().map(|(_, change)| change)
+}
+
+/// Gives the `is_affected` mounts of a container the volumes of an arrangement. `current_mounts` are those of
+/// the stack's services, by source.
+fn mount_volumes(
+    arrangement: &Arrangement,
+    current_mounts: &BTreeMap<&str, &DirectoryMount>,
+    older: &mut ContainerSpec,
+    is_affected: impl Fn(&Mount) -> bool,
+) {
     let mut targets: Vec<String> = older.mounts.iter().map(|mount| mount.target.clone()).collect();
     let mut added = Vec::new();
-    for mount in &mut older.mounts {
+    for mount in older.mounts.iter_mut().filter(|mount| is_affected(mount)) {
         let (source, version, lineage) = match &mount.kind {
             MountKind::Directory(old) => (old.source.clone(), old.version.clone(), old.lineage.clone()),
             // This path had no volume in the older template. It takes over the lineage of the current mount.
             // Without one, its version begins a new lineage.
-            MountKind::Project { source, version } if !mounts_only_project_files(current, source) => {
+            MountKind::Project { source, version } => {
                 let current_lineage = current_mounts
                     .get(source.as_str())
                     .map(|current_mount| &current_mount.lineage)
@@ -75,7 +153,7 @@ pub(crate) fn mount_current_volumes(state: &State, service: &Service, older: &mu
 }
 
 /// Returns the volumes that the undo of `service` has made writable again, each with a service of the stack
-/// that has not changed, and so mounts only the project's files of that path.
+/// that still mounts only the project's files of that path, such as a global one.
 #[must_use]
 pub fn list_unshared_volumes<'a>(state: &'a State, service: &Service) -> Vec<(&'a Volume, &'a Service)> {
     use RolloutState::{RollbackPaused, RolledBack, RollingBack};

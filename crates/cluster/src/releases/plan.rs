@@ -17,7 +17,7 @@ use super::{
 use crate::{
     access::limit_routes,
     command::{Failure, Rollback},
-    directories::mount_current_volumes,
+    directories::{mount_current_volumes, share_regained_volumes},
     handlers::derive_rollback,
     model::{
         ContainerSpec, FileUse, Release, ReleaseOrigin, RestartCondition, Service, ServiceName, ServiceSpec,
@@ -130,6 +130,12 @@ fn create_rollback(
     }
     replace_absent_dependencies(scope, &mut services, &mut rollback);
     rollback.spec = complete_spec(scope, services, &restored)?;
+    for name in share_regained_volumes(state, stack, &mut rollback.spec) {
+        let spec = &rollback.spec.services[&name];
+        if !spec.has_runs() && has_ever_completed(scope, &name, spec) {
+            rollback.skipped.insert(name);
+        }
+    }
     Ok(rollback)
 }
 

@@ -422,6 +422,23 @@ fn a_failed_migration_leaves_the_running_tasks_their_files() {
 }
 
 #[test]
+fn an_undo_that_makes_a_path_writable_again_shows_its_files_to_the_readers() {
+    for (written, first_read) in [("./a", "./a"), ("./a/in", "./a"), ("./a", "./b")] {
+        let writing = declare(&[("app", written, ""), ("web", first_read, ":ro")]);
+        let unused = declare(&[("app", "./b", ":ro"), ("web", first_read, ":ro")]);
+        let reading = declare(&[("app", "./b", ":ro"), ("web", "./a", ":ro")]);
+        let Trial { cluster, .. } =
+            &mut run_example(writing, vec![Step::Declare(unused), Step::Declare(reading)]);
+        cluster.undo("app");
+        let path = format!("{written}/rows");
+        cluster.write(&cluster.list_tasks("app")[0], &path, Some("new"));
+        cluster.settle();
+        let seen = cluster.read(&cluster.list_tasks("web")[0], &path).content;
+        assert_eq!(seen.as_deref(), Some("new"), "{written}, {first_read}\n{}", cluster.describe());
+    }
+}
+
+#[test]
 fn a_rollback_that_hides_a_volume_from_another_service_is_noticed() {
     let writing = declare(&[("app", "./a", ""), ("web", "./b", ":ro")]);
     let reading = declare(&[("app", "./b", ":ro"), ("web", "./a", ":ro")]);

@@ -19,6 +19,7 @@ use wharf_cluster::{
         NodeState, Platform, Service, ServiceName, StackSpec, Task, TaskState,
     },
     orchestrator::{Limits, ReconcileQueue, reconcile},
+    releases::create_undo,
     scheduler::schedule,
     state::{Reply, State},
 };
@@ -107,6 +108,12 @@ impl Cluster {
             self.execute(upload);
         }
         self.execute(Command::ApplyStack { spec, expected_version: None });
+        self.settle();
+    }
+
+    /// Takes the last update of a service back as `wharf rollout undo` does, and waits for the result.
+    pub fn undo(&mut self, name: &str) {
+        self.execute(create_undo(&self.state, &ServiceName::new(STACK, name), /* to */ None).unwrap());
         self.settle();
     }
 
