@@ -155,8 +155,8 @@ impl Unit {
         Ok(())
     }
 
-    /// Returns whether the leader may learn which order is stored. It would take that for the end of a waiver,
-    /// so the lease file must not be unlimited by mistake.
+    /// Returns whether the leader may learn which order is stored. It would take that for the end of a
+    /// waiver, so the lease file must not be unlimited by mistake.
     pub(super) fn may_report(&self) -> bool {
         self.update_lease(/* granted */ None).is_ok()
             || self.lease.lock().written.is_some_and(|deadline| deadline != Duration::MAX)
