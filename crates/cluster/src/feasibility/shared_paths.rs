@@ -192,8 +192,10 @@ impl<'a> SharedPaths<'a> {
 
     /// Records that `candidate` is placed on `node`.
     pub(super) fn add_placement(&mut self, candidate: Candidate<'_>, node: NodeId) {
-        for key in self.list_new_keys(candidate).into_iter().filter(|key| !self.is_free(key)) {
-            self.add_directory(&key, node);
+        for key in self.list_new_keys(candidate) {
+            if !self.is_free(&key) {
+                self.add_directory(&key, node);
+            }
         }
     }
 
