@@ -26,6 +26,7 @@ mod forward_auth;
 mod grants;
 mod hidden_names;
 mod images;
+mod legacy_authors;
 mod metadata;
 mod missing_permits;
 mod objects;

@@ -50,14 +50,14 @@ pub(crate) use admission::check_as_authors;
 pub use admission::{check_command, check_quotas};
 pub use points::{MAX_HOST_PATH_BYTES, MAX_PROJECT_PATH_BYTES};
 pub(crate) use points::{find_lost_task, find_outsider, is_entry};
-pub(crate) use releases::rollbacks::derive_rollback;
 pub(crate) use services::kept_numbers::keep_number;
 pub use services::kept_numbers::keep_scaled_numbers;
 pub(crate) use services::{legacy::check_automatic_rollback, runs::check_not_a_run};
 
 use crate::{
-    command::{Command, Envelope},
+    command::{Command, Envelope, Rollback},
     event::Event,
+    level::Level,
     state::{Outcome, State},
 };
 use rules::EventsResult;
@@ -76,8 +76,19 @@ impl State {
 /// When the command is rejected as a whole. Batches of internal commands (placements, reports, …) are never
 /// rejected: parts that no longer apply are omitted.
 pub fn derive_events(state: &State, command: &Command) -> EventsResult {
-    let mut events = command.find_handler().derive_events(state)?;
-    let kept = volumes::backups::keep_admin_backups(state, &events);
-    events.extend(kept);
-    points::complete_events(state, command, events)
+    legacy::derive_older_events(state, command).unwrap_or_else(|| {
+        command
+            .find_handler()
+            .add_step(Level::DEFAULT_BACKUPS, |state, mut events| {
+                events.extend(volumes::backups::keep_admin_backups(state, &events));
+                Ok(events)
+            })
+            .add_step(Level::RESTORE_POINTS, |state, events| points::complete_events(state, command, events))
+            .derive_events(state)
+    })
+}
+
+/// Returns the events of a planned rollback, or why it is not possible.
+pub(crate) fn derive_rollback(state: &State, rollback: &Rollback) -> EventsResult {
+    Ok(legacy::lower_events(state, releases::rollbacks::derive_rollback(state, rollback)?))
 }

@@ -93,7 +93,7 @@ pub use eligibility::{
 pub(crate) use former_previews::{Cleanup, find_cleanup, list_unrecorded_previews};
 pub use history::Record;
 pub use invariants::BrokenInvariant;
-pub(crate) use legacy::wording::{advise_force, complete_advice, format_advice};
+pub(crate) use legacy::wording::{advise_client_upgrade, advise_force, complete_advice, format_advice};
 pub use load::NodeLoad;
 pub use networks::bridges::SplitNetwork;
 pub use projects::reject_missing_files;

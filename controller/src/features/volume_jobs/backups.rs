@@ -180,8 +180,7 @@ async fn finish(
         .collect();
     let message = parts.join("; ").into();
     let warnings = BackupWarnings { unshared, same_disk, ..BackupWarnings::default() };
-    let warnings = warnings.store_at(job.core.published.state().level());
-    Ok(BackupResult { at, id: Some(id.into()), message, warnings })
+    Ok(BackupResult { at, id: Some(id.into()), message, warnings: Some(warnings.into()) })
 }
 
 /// Rejects a volume at whose directory a task has found other data or none.

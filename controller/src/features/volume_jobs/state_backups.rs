@@ -244,7 +244,7 @@ async fn store(
     };
     let parts = [&unshared, &same_disk, &images, &registry_failure, &deleted].map(String::as_str);
     let message = Vec::from_iter(parts.into_iter().filter(|part| !part.is_empty())).join("; ").into();
-    let warnings = BackupWarnings { unshared, registry_failure, same_disk }.store_at(state.level());
+    let warnings = Some(Arc::new(BackupWarnings { unshared, registry_failure, same_disk }));
     job.send_copies(copies);
     Ok((BackupResult { at, id: Some(id.into()), message, warnings }, node))
 }

@@ -13,7 +13,7 @@
 
 use super::{
     Action, Privilege, Refusal, Rights, SocketUpdate, Subject, check_entry, check_privilege,
-    find_service_owner,
+    find_service_owner, legacy_authors,
     permits::{check_privileges, is_permitted},
     privileges::{list_container_privileges, list_service_privileges},
     routes::{has_limited_routes, is_route_label, limit_routes},
@@ -31,16 +31,19 @@ use std::sync::Arc;
 use wharf_routes::labels::has_route_labels;
 
 impl Author {
-    /// Returns the author that a state stores for a writer with these rights.
+    /// Returns the author that a state stores in the spec of a writer with these rights.
     #[must_use]
     pub fn of_writer(state: &State, rights: &Rights) -> Self {
-        if rights.is_admin() && state.level() >= Level::STORED_AUTHORITY {
-            Author::Admin
-        } else if !rights.is_admin() && state.level() >= Level::AUTHORS {
-            Author::User(rights.grants().to_vec())
-        } else {
-            Author::Unrecorded
-        }
+        legacy_authors::lower_for_spec(Author::of_rights(rights), state.level())
+    }
+
+    /// Returns the author that a state stores in a backup policy or an undo of a caller with these rights.
+    fn of_decision(state: &State, rights: &Rights) -> Self {
+        legacy_authors::lower_for_decision(Author::of_rights(rights), state.level())
+    }
+
+    fn of_rights(rights: &Rights) -> Self {
+        if rights.is_admin() { Author::Admin } else { Author::User(rights.grants().to_vec()) }
     }
 
     pub(crate) fn to_rights(&self) -> Rights {
@@ -77,9 +80,6 @@ pub fn record_author(
 /// Sets the authors of the backup policies of a stack, whose writer has these `rights`. A policy that stays
 /// the same, for the same directory, keeps its author.
 pub fn record_backup_authors(state: &State, rights: &Rights, spec: &mut StackSpec) {
-    if state.level() < Level::STORED_AUTHORITY {
-        return;
-    }
     let declared = state.stack(&spec.name).map(|stack| &stack.volumes);
     for (name, VolumeSpec { backup, options, .. }) in &mut spec.volumes {
         let Some(policy) = backup else { continue };
@@ -87,7 +87,7 @@ pub fn record_backup_authors(state: &State, rights: &Rights, spec: &mut StackSpe
         let kept = present
             .and_then(|old| old.backup.as_deref())
             .filter(|old| **old == BackupPolicy { author: old.author.clone(), ..(**policy).clone() });
-        let author = kept.map_or_else(|| Author::of_writer(state, rights), |old| old.author.clone());
+        let author = kept.map_or_else(|| Author::of_decision(state, rights), |old| old.author.clone());
         Arc::make_mut(policy).author = author;
     }
 }
@@ -105,9 +105,7 @@ pub fn record_undo_author(state: &State, rights: &Rights, rollback: &mut Rollbac
         }
     }
     record_backup_authors(state, rights, &mut rollback.spec);
-    if state.level() >= Level::STORED_AUTHORITY {
-        rollback.author = Author::of_writer(state, rights);
-    }
+    rollback.author = Author::of_decision(state, rights);
 }
 
 /// Checks that no container which a non-admin user creates or changes would have the rights of an admin. A

@@ -5,7 +5,7 @@ use super::{Command, DeploymentStep, SourceChange, TaskReport};
 use crate::{
     level::Level,
     model::{
-        Account, Availability, Blob, CanaryVerdict, ClusterRepository, DefaultBackups, DesiredState,
+        Account, Availability, BackupResult, Blob, CanaryVerdict, ClusterRepository, DefaultBackups, DesiredState,
         Hindrances, ImageCheckResult, NotifyChange, PortBinding, ProjectContent, ProxyRecord, StackSpec,
         StandbyDelay,
     },
@@ -27,8 +27,19 @@ impl Command {
             Command::DeleteVolume { name, force } if level < Level::DELETED_VOLUMES => {
                 Command::RemoveVolume { name, force }
             }
-            Command::RecordBackup { name, due, result, .. } if level < Level::BACKUP_REPOSITORY_NAMES => {
-                Command::RecordBackup { name, due, result, repository: String::new() }
+            Command::RecordBackup { name, due, result, mut repository } if level < Level::BACKUP_WARNINGS => {
+                if level < Level::BACKUP_REPOSITORY_NAMES {
+                    repository.clear();
+                }
+                Command::RecordBackup {
+                    name,
+                    due,
+                    result: BackupResult { warnings: None, ..result },
+                    repository,
+                }
+            }
+            Command::RecordStateBackup { due, result, node } if level < Level::BACKUP_WARNINGS => {
+                Command::RecordStateBackup { due, result: BackupResult { warnings: None, ..result }, node }
             }
             Command::Notify { change } if level < Level::NOTIFICATION_DETAILS => {
                 Command::Notify { change: remove_notification_details(change) }

@@ -36,7 +36,7 @@ pub(crate) fn store<'a>(name: &'a str, value: &'a AccessValue, expected_version:
         }
     };
     let rules = Rules::for_admins(level, audit).with_secrets(redact);
-    rules.with_effects(move |state| {
+    let handler = rules.with_effects(move |state| {
         let kind = value.kind();
         match (state.access_record(kind, name), expected_version) {
             (None, 0) => {}
@@ -69,9 +69,9 @@ pub(crate) fn store<'a>(name: &'a str, value: &'a AccessValue, expected_version:
         }
         let mut events = vec![derive_record(state, name, value.clone())];
         events.extend(end_logins(state, name, value));
-        events.extend(end_token_sessions(state, name, value));
         Ok(events)
-    })
+    });
+    handler.add_events(Level::TOKEN_RESET_LOGOUTS, move |state| end_token_sessions(state, name, value))
 }
 
 /// If `value` changes a provider, removes the logins that its new settings may no longer admit. A login is an
@@ -99,7 +99,7 @@ fn end_token_sessions(state: &State, name: &str, value: &AccessValue) -> Vec<Eve
     let AccessValue::Account(account) = value else { return Vec::new() };
     let stored = state.access_record(AccessKind::Account, name);
     let is_reset = stored.is_some_and(|stored| has_new_token_text(&stored.value, value));
-    if !is_reset || state.level() < Level::TOKEN_RESET_LOGOUTS {
+    if !is_reset {
         return Vec::new();
     }
     let sessions = state.console_sessions().values();
@@ -147,9 +147,8 @@ pub(crate) fn remove(kind: AccessKind, name: &str) -> Handler<'_> {
 fn derive_record(state: &State, name: &str, value: AccessValue) -> Event {
     // A CA rotation waits for the tokens that were created before it. So a token with a new secret gets a new
     // time of creation.
-    let is_reset =
-        |stored: &AccessValue| state.level() >= Level::LOCKOUT_TRACKING && has_new_token_text(stored, &value);
-    let stored = state.access_record(value.kind(), name).filter(|stored| !is_reset(&stored.value));
+    let stored =
+        state.access_record(value.kind(), name).filter(|stored| !has_new_token_text(&stored.value, &value));
     let created = stored.map_or(state.now(), |stored| stored.created);
     // The version is never 0, because an expected version of 0 stands for a missing record.
     let version = state.next_id().max(1);

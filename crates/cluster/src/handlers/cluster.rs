@@ -100,17 +100,8 @@ pub(crate) fn add_controller<'a>(name: &'a str, address: &'a str, level: Level) 
 }
 
 pub(crate) fn set_controller_address<'a>(id: ControllerId, name: &'a str, address: &'a str) -> Handler<'a> {
-    Rules::for_controllers(Level::FIRST).with_effects(move |state| {
+    let handler = Rules::for_controllers(Level::FIRST).with_effects(move |state| {
         let existing = state.controller(id);
-        // Only the first controller of a new cluster is added by this command, to the empty table. In any
-        // other table, an unknown controller was removed after the leader had read its address, and must not
-        // return.
-        let is_removed = existing.is_none() && state.controllers().next().is_some();
-        // Older controllers lack this check. All replicas must derive the same events, so it applies only
-        // from feature level 4 on.
-        if is_removed && state.level() >= Level::REMOVED_CONTROLLER_CHECK {
-            return Ok(Vec::new());
-        }
         let controller = Controller {
             id,
             name: name.to_owned(),
@@ -122,20 +113,23 @@ pub(crate) fn set_controller_address<'a>(id: ControllerId, name: &'a str, addres
             return Ok(Vec::new());
         }
         Ok(vec![Event::ControllerRecorded { controller }])
+    });
+    // Only the first controller of a new cluster is added by this command, to the empty table. In any other
+    // table, an unknown controller was removed after the leader had read its address, and must not return.
+    handler.ignore_if(Level::REMOVED_CONTROLLER_CHECK, move |state| {
+        state.controller(id).is_none() && state.controllers().next().is_some()
     })
 }
 
 pub(crate) fn remove_controller(id: ControllerId) -> Handler<'static> {
     let audit = move |state: &State| AuditEntry::new("controller.remove", format_controller_name(state, id));
-    Rules::for_admins(Level::FIRST, audit).with_effects(move |state| {
-        let controller = find_controller(state, id)?;
-        // Older controllers lack this check. All replicas must derive the same events, so it applies only
-        // from feature level 2 on.
-        if state.level() >= Level::LAST_VOTER_CHECK {
-            check_other_voter(state, controller)?;
-        }
-        Ok(vec![Event::ControllerRemoved { controller: id }])
-    })
+    Rules::for_admins(Level::FIRST, audit)
+        .with_effects(move |state| {
+            Ok(vec![Event::ControllerRemoved { controller: find_controller(state, id)?.id }])
+        })
+        .add_check(Level::LAST_VOTER_CHECK, move |state| {
+            check_other_voter(state, find_controller(state, id)?)
+        })
 }
 
 pub(crate) fn set_controller_votes(id: ControllerId, votes: bool) -> Handler<'static> {

@@ -10,7 +10,7 @@
 
 use super::{
     nodes::find_node,
-    rules::{Handler, Rules},
+    rules::{EventsResult, Handler, Rules},
 };
 use crate::{
     access::{Action, User},
@@ -87,56 +87,74 @@ pub(crate) fn set_node(service: &ServiceName, slot: u32, node: Option<NodeId>) -
     let check = move |user: User| user.check_service(Action::Deploy, service);
     let audit = move |state: &State| AuditEntry::for_service(state, "service.use-directories", service);
     Rules::for_users(Level::FIFTH, check, audit).with_effects(move |state| {
-        let name = format!("{service}.{slot}");
-        let mut keys = Vec::from_iter(state.directories_of(service, slot).map(|found| found.key.clone()));
-        if state.level() >= Level::PATH_HOMES {
-            keys.extend(list_companions(state, service, slot, node.is_some()));
-        }
-        let slots = BTreeSet::from_iter(keys.iter().map(|key| Slot::Replica(key.slot)));
-        if state.level() >= Level::PATH_HOMES {
-            keys.extend(list_under_earlier_names(state, service, slot));
-        }
-        if keys.is_empty() {
-            return Err(Rejection::not_found(format!("no node has a directory of {name}")));
-        }
-        let target = node.map(|node| find_node(state, node)).transpose()?;
-        let tasks = state
-            .list_namesakes(service)
-            .flat_map(|service| slots.iter().flat_map(move |slot| state.slot_tasks(service.id, *slot)));
-        let elsewhere: Vec<&Arc<Task>> =
-            tasks.filter(|task| !task.is_final() && task.node.is_some() && task.node != node).collect();
-        let is_down = |task: &Task| {
-            let node = task.node.and_then(|node| state.node(node));
-            node.is_none_or(|node| node.status.state == NodeState::Down)
-        };
-        if let Some(task) = elsewhere.iter().find(|task| !is_down(task)) {
-            let task_node = task.node.map_or_else(String::new, |node| state.node_name(node));
-            return Err(RejectionKind::DirectoriesInUse.advise(
-                state.level(),
-                [&["scale", &format!("{service}=0")]],
-                |[command]| {
-                    format!(
-                        "{name} still uses its directories on {task_node}: stop it first ({command}), copy \
-                         the directories, and run this command again"
-                    )
-                },
-            ));
-        }
-        // The remaining tasks are on nodes that are down. They are stopped, so that they do not continue with
-        // the older data if their node comes back.
-        let mut events: Vec<Event> = elsewhere
-            .iter()
-            // Skip the tasks that were already asked to stop.
-            .filter(|task| task.desired <= DesiredState::Running)
-            .map(|task| Event::TaskDesired { id: task.id, desired: DesiredState::Shutdown })
-            .collect();
-        let evidence = DirectoryEvidence::Confirmed;
-        events.extend(keys.into_iter().map(|key| match target {
-            Some(target) => Event::DirectoryAssigned { key, node: target.id, evidence },
-            None => Event::DirectoryReleased { key },
-        }));
-        Ok(events)
+        let companions = list_companions(state, service, slot, node.is_some());
+        let earlier = list_under_earlier_names(state, service, slot);
+        derive_choice(state, service, slot, node, Followers { companions, earlier })
     })
+}
+
+/// Directories that go where those of a slot go.
+#[derive(Default)]
+pub(super) struct Followers {
+    /// Directories of the slot's service. The tasks of their slots have to follow too.
+    companions: Vec<DirectoryKey>,
+    /// Directories under earlier names of the service.
+    earlier: Vec<DirectoryKey>,
+}
+
+/// Returns the events that give `node` the directories of a slot, and their `followers`.
+pub(super) fn derive_choice(
+    state: &State,
+    service: &ServiceName,
+    slot: u32,
+    node: Option<NodeId>,
+    followers: Followers,
+) -> EventsResult {
+    let name = format!("{service}.{slot}");
+    let mut keys = Vec::from_iter(state.directories_of(service, slot).map(|found| found.key.clone()));
+    keys.extend(followers.companions);
+    let slots = BTreeSet::from_iter(keys.iter().map(|key| Slot::Replica(key.slot)));
+    keys.extend(followers.earlier);
+    if keys.is_empty() {
+        return Err(Rejection::not_found(format!("no node has a directory of {name}")));
+    }
+    let target = node.map(|node| find_node(state, node)).transpose()?;
+    let tasks = state
+        .list_namesakes(service)
+        .flat_map(|service| slots.iter().flat_map(move |slot| state.slot_tasks(service.id, *slot)));
+    let elsewhere: Vec<&Arc<Task>> =
+        tasks.filter(|task| !task.is_final() && task.node.is_some() && task.node != node).collect();
+    let is_down = |task: &Task| {
+        let node = task.node.and_then(|node| state.node(node));
+        node.is_none_or(|node| node.status.state == NodeState::Down)
+    };
+    if let Some(task) = elsewhere.iter().find(|task| !is_down(task)) {
+        let task_node = task.node.map_or_else(String::new, |node| state.node_name(node));
+        return Err(RejectionKind::DirectoriesInUse.advise(
+            state.level(),
+            [&["scale", &format!("{service}=0")]],
+            |[command]| {
+                format!(
+                    "{name} still uses its directories on {task_node}: stop it first ({command}), copy \
+                         the directories, and run this command again"
+                )
+            },
+        ));
+    }
+    // The remaining tasks are on nodes that are down. They are stopped, so that they do not continue with
+    // the older data if their node comes back.
+    let mut events: Vec<Event> = elsewhere
+        .iter()
+        // Skip the tasks that were already asked to stop.
+        .filter(|task| task.desired <= DesiredState::Running)
+        .map(|task| Event::TaskDesired { id: task.id, desired: DesiredState::Shutdown })
+        .collect();
+    let evidence = DirectoryEvidence::Confirmed;
+    events.extend(keys.into_iter().map(|key| match target {
+        Some(target) => Event::DirectoryAssigned { key, node: target.id, evidence },
+        None => Event::DirectoryReleased { key },
+    }));
+    Ok(events)
 }
 
 /// Returns the further directories that a user's choice for a slot concerns:

@@ -18,7 +18,7 @@ impl State {
     /// Returns whether the directories that a node remembers would change the state.
     #[must_use]
     pub fn are_found_directories_new(&self, node: NodeId, directories: &[FoundDirectory]) -> bool {
-        self.level() >= Level::DATA_RECORDS && !derive_events(self, node, directories).is_empty()
+        report(node, directories).would_change(self)
     }
 }
 

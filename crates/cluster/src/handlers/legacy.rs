@@ -1,5 +1,14 @@
-//! Migrations that run once, when a cluster reaches a feature level, and the events of older levels. Old logs
-//! are replayed with them, so they must not change.
+//! Adapts the handlers to older feature levels. Old logs are replayed with this code, so it must not change.
+//!
+//! * `effects`: the commands that have other rules at an older level
+//! * `events`: what the events of an older level lack
+//! * this file: the migrations that run once, when a cluster reaches a level
+
+mod effects;
+mod events;
+
+pub(super) use effects::derive_older_events;
+pub(super) use events::lower_events;
 
 use crate::{
     access::{has_limited_routes, limit_routes},
@@ -10,26 +19,6 @@ use crate::{
 };
 use std::{collections::BTreeSet, sync::Arc};
 use wharf_routes::labels::is_traefik_label;
-
-/// Gives the fields of an event their default values if `level` does not have them. The handlers fill all
-/// fields.
-pub(super) fn clear_newer_fields(event: &mut Event, level: Level) {
-    match event {
-        Event::NodeRegistered { node } if level < Level::ENCRYPTION_OUTSIDE_SITE => {
-            node.encrypts_outside_site = false;
-        }
-        Event::TargetRecorded { target } if level < Level::NOTIFICATION_DETAILS => {
-            Arc::make_mut(target).sent.clear();
-        }
-        Event::RolloutChanged { rollout, .. } if level < Level::PAUSE_CAUSES => {
-            rollout.lacks_earlier_version = None;
-        }
-        Event::ImageHistoryChanged { history, .. } if level < Level::GUARDED_IMAGE_UPDATES => {
-            Arc::make_mut(history).unguarded = None;
-        }
-        _ => {}
-    }
-}
 
 /// Returns the events of all migrations on the way to the level `to`.
 pub(super) fn migrate(state: &State, to: Level) -> Vec<Event> {

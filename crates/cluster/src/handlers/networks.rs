@@ -7,6 +7,7 @@
 mod address_pool;
 pub(super) mod connections;
 mod legacy_addresses;
+mod legacy_ports;
 pub(super) mod network_allocator;
 pub(super) mod ports;
 pub(super) mod subnet_pool;

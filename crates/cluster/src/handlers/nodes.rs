@@ -65,7 +65,7 @@ pub(crate) fn register(description: &NodeDescription) -> Handler<'_> {
 /// are released.
 pub(crate) fn remove(id: NodeId, force: bool) -> Handler<'static> {
     let audit = move |state: &State| AuditEntry::new("node.remove", state.node_name(id));
-    Rules::for_admins(Level::FIRST, audit).with_effects(move |state| {
+    let handler = Rules::for_admins(Level::FIRST, audit).with_effects(move |state| {
         let node = find_node(state, id)?;
         if node.status.state == NodeState::Ready && !force {
             return Err(Rejection::Precondition(format!(
@@ -88,21 +88,21 @@ pub(crate) fn remove(id: NodeId, force: bool) -> Handler<'static> {
         events.extend(super::adoptions::forget_node(state, id));
         events.push(Event::NodeRemoved { node: id });
         events.extend(super::volumes::deleted::forget_node(state, id));
-        // Older controllers lack this step. All replicas must derive the same events, so it applies only from
-        // feature level 4 on.
-        if state.level() >= Level::VOLUME_REMOVAL_WITH_NODE {
-            // A volume that is being removed waits until its nodes have deleted the data. If only this node
-            // is left, that report would never come, so the volume is removed now.
-            let is_only_here = |volume: &&Arc<Volume>| {
-                // The homes include nodes that have left the cluster.
-                let remaining = volume.data.list_homes().filter(|node| state.node(*node).is_some());
-                volume.removing && remaining.eq([id])
-            };
-            let removed = state.volumes().filter(is_only_here);
-            events.extend(removed.map(|volume| Event::VolumeRemoved { name: volume.name.clone() }));
-        }
         Ok(events)
-    })
+    });
+    handler.add_events(Level::VOLUME_REMOVAL_WITH_NODE, move |state| finish_volume_removals(state, id))
+}
+
+/// Returns the events that remove the volumes which wait only for the node `id` to delete their data. The
+/// node is being removed, so its report would never come.
+fn finish_volume_removals(state: &State, id: NodeId) -> Vec<Event> {
+    let is_only_here = |volume: &&Arc<Volume>| {
+        // The homes include nodes that have left the cluster.
+        let remaining = volume.data.list_homes().filter(|node| state.node(*node).is_some());
+        volume.removing && remaining.eq([id])
+    };
+    let removed = state.volumes().filter(is_only_here);
+    removed.map(|volume| Event::VolumeRemoved { name: volume.name.clone() }).collect()
 }
 
 /// Removes the node `old` and gives its name and labels to `new`. `volumes` is true if `new` has the data of
@@ -112,7 +112,7 @@ pub(crate) fn replace(old: NodeId, new: NodeId, volumes: bool) -> Handler<'stati
         AuditEntry::new("node.replace", state.node_name(old))
             .with_detail(format!("by {}", state.node_name(new)))
     };
-    Rules::for_admins(Level::FOURTH, audit).with_effects(move |state| {
+    let handler = Rules::for_admins(Level::FOURTH, audit).with_effects(move |state| {
         let old_node = find_node(state, old)?;
         let successor = find_node(state, new)?;
         if old == new {
@@ -139,11 +139,10 @@ pub(crate) fn replace(old: NodeId, new: NodeId, volumes: bool) -> Handler<'stati
             return Ok(events);
         }
         for volume in state.volumes().filter(|volume| volume.data.is_on(old)) {
-            super::volumes::copies::check_successor(state, volume, successor)?;
             // If the new node reports no data of the volume, its backups are paused, so that backups of an
             // empty volume do not make the good ones expire.
             if !successor.volumes.has_data_of(&volume.name) {
-                events.extend(backups::pause(state, volume));
+                events.extend(backups::pause(volume));
             }
             events.push(Event::VolumePlaced { name: volume.name.clone(), node: new });
             events.push(Event::VolumeDeletedOnNode { name: volume.name.clone(), node: old });
@@ -154,6 +153,11 @@ pub(crate) fn replace(old: NodeId, new: NodeId, volumes: bool) -> Handler<'stati
             evidence: directory.evidence,
         }));
         Ok(events)
+    });
+    handler.add_check(Level::VOLUME_COPIES, move |state| {
+        let successor = find_node(state, new)?;
+        let mut inherited = state.volumes().filter(|volume| volumes && volume.data.is_on(old));
+        inherited.try_for_each(|volume| super::volumes::copies::check_successor(state, volume, successor))
     })
 }
 
@@ -247,14 +251,9 @@ pub(crate) fn set_states(nodes: &[(NodeId, NodeState, String)]) -> Handler<'_> {
     };
     Rules::for_admins(Level::FIRST, audit).with_events(move |state| {
         // A ready node can have a message, for example about a full disk, which may change without its state.
-        // Older controllers ignore such a change, so it is recorded only from feature level 4 on.
-        let has_new_message = |node: &Node, to: NodeState, message: &str| {
-            state.level() >= Level::READY_NODE_MESSAGES
-                && to == NodeState::Ready
-                && node.status.message != message
+        let is_new = |node: &Node, to: NodeState, message: &str| {
+            node.status.state != to || (to == NodeState::Ready && node.status.message != message)
         };
-        let is_new =
-            |node: &Node, to, message: &str| node.status.state != to || has_new_message(node, to, message);
         nodes
             .iter()
             .filter(|(id, to, message)| state.node(*id).is_some_and(|node| is_new(node, *to, message)))

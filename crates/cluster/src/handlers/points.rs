@@ -17,7 +17,6 @@ use super::rules::EventsResult;
 use crate::{
     command::{Command, Rollback},
     event::Event,
-    level::Level,
     model::{DesiredState, PointStep, ReleaseOrigin, ReleaseOutcome, RestorePoint, ServiceName, Stack},
     state::{Rejection, State},
 };
@@ -25,9 +24,6 @@ use std::sync::Arc;
 
 /// Adds to the `events` of any command what they mean for points. So no way of changing a stack lacks them.
 pub(super) fn complete_events(state: &State, command: &Command, mut events: Vec<Event>) -> EventsResult {
-    if state.level() < Level::RESTORE_POINTS {
-        return Ok(events);
-    }
     let rollback = match command {
         Command::RollBack { rollback } => Some(&**rollback),
         Command::JudgeCanary { rollback, .. } => rollback.as_deref(),

@@ -3,6 +3,8 @@
 //! Each command has one function. Its parameters are the fields of the command, and it returns a
 //! [`Handler`]. A handler can only be made from [`Rules`], so a command without a feature level, a decision
 //! about rights and an audit entry does not compile.
+//!
+//! A step that a command has got later declares its first feature level, as the command itself does.
 
 use crate::{
     access::{Action, Refusal, User},
@@ -21,6 +23,12 @@ const MAX_NAMED_SERVICES: usize = 5;
 pub(super) fn join_service_names(services: &BTreeSet<ServiceName>) -> String {
     let names: Vec<String> = services.iter().take(MAX_NAMED_SERVICES).map(ToString::to_string).collect();
     names.join(", ")
+}
+
+/// Returns the entries of a table that apply in a state. Each comes with its first feature level.
+pub(super) fn select_entries<T: Copy>(state: &State, table: &[(Level, T)]) -> impl Iterator<Item = T> {
+    let level = state.level();
+    table.iter().filter(move |(since, _)| level >= *since).map(|(_, entry)| *entry)
 }
 
 /// Events of a command, or the reason why it is rejected.
@@ -98,7 +106,42 @@ pub(crate) struct Handler<'a> {
     effects: Box<dyn Fn(&State) -> EventsResult + 'a>,
 }
 
-impl Handler<'_> {
+impl<'a> Handler<'a> {
+    /// Adds a step that gets the events so far, and the state before them. It runs from the level `since` on,
+    /// unless the command is rejected already.
+    pub(super) fn add_step(
+        self,
+        since: Level,
+        step: impl Fn(&State, Vec<Event>) -> EventsResult + 'a,
+    ) -> Self {
+        let Handler { rules, effects } = self;
+        rules.with_effects(move |state| {
+            let events = effects(state)?;
+            if state.level() >= since { step(state, events) } else { Ok(events) }
+        })
+    }
+
+    /// Adds a step that can reject the command.
+    pub(super) fn add_check(
+        self,
+        since: Level,
+        check: impl Fn(&State) -> Result<(), Rejection> + 'a,
+    ) -> Self {
+        self.add_step(since, move |state, events| check(state).map(|()| events))
+    }
+
+    /// Adds a step that appends events.
+    pub(super) fn add_events(self, since: Level, derive: impl Fn(&State) -> Vec<Event> + 'a) -> Self {
+        self.add_step(since, move |state, events| Ok(events.into_iter().chain(derive(state)).collect()))
+    }
+
+    /// Adds a step that takes all effects from an outdated command.
+    pub(super) fn ignore_if(self, since: Level, is_outdated: impl Fn(&State) -> bool + 'a) -> Self {
+        self.add_step(since, move |state, events| {
+            Ok(if events.is_empty() || is_outdated(state) { Vec::new() } else { events })
+        })
+    }
+
     /// Checks that a caller may propose the command.
     pub(crate) fn check(&self, user: User) -> Result<(), Refusal> {
         if !user.rights.is_admin() {
@@ -108,11 +151,12 @@ impl Handler<'_> {
     }
 
     pub(super) fn derive_events(&self, state: &State) -> EventsResult {
-        let mut events = (self.effects)(state)?;
-        for event in &mut events {
-            super::legacy::clear_newer_fields(event, state.level());
-        }
-        Ok(events)
+        Ok(super::legacy::lower_events(state, (self.effects)(state)?))
+    }
+
+    /// Returns whether the command may be proposed in a state, and would change it.
+    pub(super) fn would_change(&self, state: &State) -> bool {
+        self.rules.level <= state.level() && self.derive_events(state).is_ok_and(|events| !events.is_empty())
     }
 }
 

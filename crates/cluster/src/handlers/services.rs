@@ -204,7 +204,7 @@ pub(crate) fn scale(replicas: &[(ServiceName, u32)]) -> Handler<'_> {
                     Mode::ReplicatedJob { completions: *number, concurrent }
                 }
                 Mode::GlobalJob if service.spec.schedule.is_some() => {
-                    check_suspension(state, name, *number)?;
+                    check_suspension(name, *number)?;
                     Mode::GlobalJob
                 }
                 Mode::Global | Mode::GlobalJob => {
@@ -236,16 +236,13 @@ pub(crate) fn scale(replicas: &[(ServiceName, u32)]) -> Handler<'_> {
 }
 
 /// Checks that scaling a global job with a schedule suspends or resumes it.
-fn check_suspension(state: &State, name: &ServiceName, number: u32) -> Result<(), Rejection> {
-    // Older controllers reject the command, and all replicas must agree, so it needs feature level 6.
-    let reason = if state.level() < Level::SUSPENDED_SCHEDULES {
-        "to suspend it, upgrade all controllers first"
-    } else if number > 1 {
-        "0 suspends it, and 1 resumes it"
-    } else {
-        return Ok(());
-    };
-    Err(Rejection::Invalid(format!("job {name} is global and cannot be scaled: {reason}")))
+fn check_suspension(name: &ServiceName, number: u32) -> Result<(), Rejection> {
+    if number > 1 {
+        return Err(Rejection::Invalid(format!(
+            "job {name} is global and cannot be scaled: 0 suspends it, and 1 resumes it"
+        )));
+    }
+    Ok(())
 }
 
 /// Replaces all tasks of a service. For a job with a schedule, starts an execution instead.
@@ -393,7 +390,7 @@ pub(crate) fn delete(id: ServiceId) -> Handler<'static> {
         }
         let mut events = networks::derive_service_removal(state, id);
         // A service of a stack has Docker's anonymous volumes only as external ones, which are not its own.
-        if service.removes_volumes && (service.is_run() || state.level() < Level::STACK_DATA_REMOVAL) {
+        if service.removes_volumes && service.is_run() {
             events.extend(volumes::derive_anonymous_volume_removal(state, service));
         }
         events.push(Event::ServiceRemoved { id });

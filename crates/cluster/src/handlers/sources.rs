@@ -149,7 +149,7 @@ impl<'a> Draft<'a> {
         if former.len() >= MAX_FORMER_PREVIEWS {
             former.retain(|_, former| matches!(former, FormerPreview::Kept(_)));
         }
-        if self.state.level() >= Level::FORMER_PREVIEWS && former.len() < MAX_FORMER_PREVIEWS {
+        if former.len() < MAX_FORMER_PREVIEWS {
             former.insert(stack, FormerPreview::Kept(self.state.now()));
         }
     }

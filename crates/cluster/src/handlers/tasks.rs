@@ -19,11 +19,12 @@
 mod data_findings;
 mod first_use;
 mod image_volumes;
+pub(super) mod legacy;
 pub(super) mod preemption;
 pub(super) mod task_moves;
 mod waiting_volumes;
 
-use super::rules::{Handler, Rules};
+use super::rules::{Handler, Rules, select_entries};
 use crate::{
     access::{Action, User},
     command::{NewTask, TaskReport},
@@ -40,6 +41,9 @@ use std::{
     sync::Arc,
 };
 
+/// Slots in which a command has given a task the desired state `Running`.
+type StartedSlots = BTreeSet<(ServiceId, Slot)>;
+
 /// Creates tasks, except where the slot already has a wanted task with the same template that can stay on its
 /// node. If another task occupies the slot, the new task is only prepared (`Ready`), and started later.
 pub(crate) fn create(tasks: &[NewTask]) -> Handler<'_> {
@@ -47,18 +51,24 @@ pub(crate) fn create(tasks: &[NewTask]) -> Handler<'_> {
 }
 
 pub(super) fn derive_creation(state: &State, tasks: &[NewTask]) -> Vec<Event> {
+    create_in_slots(state, tasks, is_leaving_node, is_slot_occupied)
+}
+
+fn create_in_slots(
+    state: &State,
+    tasks: &[NewTask],
+    is_leaving: fn(&State, &Task) -> bool,
+    is_occupied: fn(&State, &NewTask, &StartedSlots) -> bool,
+) -> Vec<Event> {
     let mut next_id = state.next_id();
     // Service, slot and template version of the tasks that this command has created so far.
     let mut created: BTreeSet<(ServiceId, Slot, u64)> = BTreeSet::new();
-    // Slots in which this command has created a task with the desired state `Running`.
-    let mut started_slots: BTreeSet<(ServiceId, Slot)> = BTreeSet::new();
+    let mut started_slots = StartedSlots::new();
     let mut events = Vec::with_capacity(tasks.len());
     for task in tasks {
         let Some(service) = state.service(task.service) else { continue };
         let has_same_task = state.slot_tasks(task.service, task.slot).any(|other| {
-            other.is_wanted()
-                && other.template_version == task.template_version
-                && !is_leaving_node(state, other)
+            other.is_wanted() && other.template_version == task.template_version && !is_leaving(state, other)
         });
         let has_usable_template = service.templates.contains_key(&task.template_version) && !service.removing;
         // A new task must not have the desired state `Shutdown` or `Remove`.
@@ -71,13 +81,8 @@ pub(super) fn derive_creation(state: &State, tasks: &[NewTask]) -> Vec<Event> {
         }
         // The command was created for an older state. If the slot has another task by now, the new one must
         // not run beside it.
-        let is_occupied = if uses_legacy_slot_rule(state) {
-            state.is_occupied(task.service, task.slot, /* except */ None)
-        } else {
-            state.find_blocking_task(task.into()).is_some()
-                || started_slots.contains(&(task.service, task.slot))
-        };
-        let must_wait = is_occupied || state.is_held_back(service, task.template_version);
+        let must_wait =
+            is_occupied(state, task, &started_slots) || state.is_held_back(service, task.template_version);
         let desired = if must_wait { DesiredState::Ready } else { task.desired };
         if desired == DesiredState::Running {
             started_slots.insert((task.service, task.slot));
@@ -95,31 +100,24 @@ pub(super) fn derive_creation(state: &State, tasks: &[NewTask]) -> Vec<Event> {
     events
 }
 
-/// Returns whether `State::is_occupied` decides if a task has to wait for another task of its slot.
-/// Controllers below feature level 4 know only this rule: every task that has not ended blocks the slot,
-/// unless its node is down.
-///
-/// With the newer `find_blocking_task`, a task that is only prepared does not block, but a task on a node
-/// that is down does if both tasks may write to the same data. With start-first updates, both rules let a
-/// task run beside the task that it replaces.
-fn uses_legacy_slot_rule(state: &State) -> bool {
-    state.level() < Level::EXCLUSIVE_DATA
+fn is_slot_occupied(state: &State, task: &NewTask, started_slots: &StartedSlots) -> bool {
+    state.find_blocking_task(task.into()).is_some() || started_slots.contains(&(task.service, task.slot))
 }
 
 /// Returns whether a task has to leave its node. Its replacement may then be created with the same template,
 /// before the task is asked to stop. A task has to leave if:
 ///
-/// * the node no longer meets the template's placement rules or affinities (since feature level 4)
-/// * the node is drained or shuts down (since feature level 5)
+/// * the node is drained or shuts down
+/// * the node no longer meets the template's affinities or placement rules
 fn is_leaving_node(state: &State, task: &Task) -> bool {
-    if state.level() < Level::MISPLACED_TASK_HANDOVER {
-        return false;
-    }
+    let node = task.node.and_then(|node| state.node(node));
+    let (Some(node), Some(_)) = (node, state.template_of(task)) else { return false };
+    node.must_release_tasks() || state.breaks_affinity(task) || breaks_placement_rules(state, task)
+}
+
+fn breaks_placement_rules(state: &State, task: &Task) -> bool {
     let node = task.node.and_then(|node| state.node(node));
     let (Some(node), Some(template)) = (node, state.template_of(task)) else { return false };
-    if (state.level() >= Level::DRAIN_HANDOVER && node.must_release_tasks()) || state.breaks_affinity(task) {
-        return true;
-    }
     check_placement_rules(Candidate { template, service: task.service, slot: task.slot }, node).is_err()
 }
 
@@ -229,13 +227,8 @@ pub(crate) fn report(reports: &[TaskReport]) -> Handler<'_> {
                 events.push(Event::TaskReported { report: report.clone() });
             }
         }
-        // Older controllers never undo the reservation of a volume, and all controllers must derive the same
-        // events. So this begins at feature level 5.
-        if state.level() >= Level::VOLUME_RESERVATIONS {
-            let settled = first_use::settle(state, &events);
-            events.extend(settled);
-        }
-        // Only reports of feature level 8 name image volumes.
+        let settled = first_use::settle(state, &events);
+        events.extend(settled);
         let recorded = image_volumes::record(state, &events);
         let observed = data_findings::record(state, &events, &recorded);
         events.extend(recorded);
@@ -256,39 +249,50 @@ impl State {
     }
 }
 
-/// Returns whether a report repeats the state of `task`, but changes other parts of its status:
-///
-/// * `Preparing`: the message, which shows the progress
-/// * `Ready`: the message, which says why the task waits (since feature level 4)
-/// * `Starting` and `Running`: the pause, message, addresses, process, standalone container or image volumes
-/// * any state before the end: what the node has found at its mounts (since feature level 9)
-///
-/// Below feature level 3, no such change counts.
+type ChangeTest = fn(&State, &Task, &TaskReport) -> bool;
+
+/// Changes for which a report is accepted although it repeats the state of its task.
+const STATUS_CHANGES: [(Level, ChangeTest); 4] = [
+    (Level::STATUS_UPDATES, has_new_details),
+    (Level::READY_TASK_MESSAGES, has_new_wait),
+    (Level::LIVE_MOVES, has_arrived),
+    (Level::DATA_RECORDS, |state, _, report| data_findings::has_changes(state, report)),
+];
+
+/// Returns whether a report repeats the state of `task`, but changes other parts of its status.
 fn has_status_changes(state: &State, task: &Task, report: &TaskReport) -> bool {
-    let has_changes = match report.state {
+    task.status.state == report.state
+        && select_entries(state, &STATUS_CHANGES).any(|has_change| has_change(state, task, report))
+}
+
+/// Returns whether a report has news about the progress of a preparation, or about a started container.
+fn has_new_details(state: &State, task: &Task, report: &TaskReport) -> bool {
+    match report.state {
         TaskState::Preparing => task.status.message != report.message,
-        TaskState::Ready => {
-            state.level() >= Level::READY_TASK_MESSAGES && task.status.message != report.message
-        }
         TaskState::Starting | TaskState::Running => {
             let has_new_addresses = !report.addresses.is_empty() && task.status.addresses != report.addresses;
-            // After a live move, the stored status has no process id until the new node reports one.
-            let has_arrived =
-                state.level() >= Level::LIVE_MOVES && task.status.pid.is_none() && report.pid.is_some();
             let has_new_status = task.status.paused != report.paused
                 || task.status.message != report.message
                 || task.status.hindrances.lacks_memory != report.hindrances.lacks_memory;
-            let has_new_location = has_new_addresses || has_arrived;
-            has_new_location
+            has_new_addresses
                 || has_new_status
                 || has_container_changes(task, report)
                 || image_volumes::has_changes(state, task, report)
         }
         _ => false,
-    };
-    state.level() >= Level::STATUS_UPDATES
-        && task.status.state == report.state
-        && (has_changes || data_findings::has_changes(state, report))
+    }
+}
+
+/// Returns whether a ready task waits for another reason, which its message says.
+fn has_new_wait(_: &State, task: &Task, report: &TaskReport) -> bool {
+    report.state == TaskState::Ready && task.status.message != report.message
+}
+
+/// Returns whether a task has arrived after a live move. Its status has no process id until then.
+fn has_arrived(_: &State, task: &Task, report: &TaskReport) -> bool {
+    matches!(report.state, TaskState::Starting | TaskState::Running)
+        && task.status.pid.is_none()
+        && report.pid.is_some()
 }
 
 /// Returns whether a report differs from the last one about a standalone container.
@@ -317,39 +321,43 @@ pub(crate) fn set_desired(tasks: &[(TaskId, DesiredState)]) -> Handler<'_> {
             tasks.iter().map(|(task, _)| AuditEntry::for_task(state, "", *task)),
         )
     };
-    Rules::for_users(Level::FIRST, check, audit).with_events(move |state| {
-        // Desired states that this command has set so far.
-        let mut reached: BTreeMap<TaskId, DesiredState> = BTreeMap::new();
-        let mut started_slots: BTreeSet<(ServiceId, Slot)> = BTreeSet::new();
-        let mut events = Vec::with_capacity(tasks.len());
-        for (id, desired) in tasks {
-            let Some(task) = state.task(*id) else { continue };
-            let from = reached.get(id).copied().unwrap_or(task.desired);
-            if *desired <= from {
-                continue;
-            }
-            if *desired == DesiredState::Running && !try_claim_slot(state, task, &mut started_slots) {
-                continue;
-            }
-            reached.insert(*id, *desired);
-            events.push(Event::TaskDesired { id: *id, desired: *desired });
-            // The desired state changes from `Ready` or `Running` to `Shutdown` or `Remove`.
-            let stops = from <= DesiredState::Running && *desired > DesiredState::Running;
-            if stops && task.node.is_none() && !task.is_final() {
-                events.push(Event::TaskEnded { id: *id, orphaned: false, message: "never placed".into() });
-            }
+    Rules::for_users(Level::FIRST, check, audit)
+        .with_events(move |state| derive_desired(state, tasks, try_claim_slot))
+}
+
+fn derive_desired(
+    state: &State,
+    tasks: &[(TaskId, DesiredState)],
+    try_claim: fn(&State, &Task, &mut StartedSlots) -> bool,
+) -> Vec<Event> {
+    // Desired states that this command has set so far.
+    let mut reached: BTreeMap<TaskId, DesiredState> = BTreeMap::new();
+    let mut started_slots = StartedSlots::new();
+    let mut events = Vec::with_capacity(tasks.len());
+    for (id, desired) in tasks {
+        let Some(task) = state.task(*id) else { continue };
+        let from = reached.get(id).copied().unwrap_or(task.desired);
+        if *desired <= from {
+            continue;
         }
-        events
-    })
+        if *desired == DesiredState::Running && !try_claim(state, task, &mut started_slots) {
+            continue;
+        }
+        reached.insert(*id, *desired);
+        events.push(Event::TaskDesired { id: *id, desired: *desired });
+        // The desired state changes from `Ready` or `Running` to `Shutdown` or `Remove`.
+        let stops = from <= DesiredState::Running && *desired > DesiredState::Running;
+        if stops && task.node.is_none() && !task.is_final() {
+            events.push(Event::TaskEnded { id: *id, orphaned: false, message: "never placed".into() });
+        }
+    }
+    events
 }
 
 /// Returns whether a task may start: its service is not stopped or being removed, no other task has to end
 /// first, and this command has started no other task of the slot. If so, the slot is added to
-/// `started_slots`. Below feature level 4, only the legacy rule is checked.
-fn try_claim_slot(state: &State, task: &Task, started_slots: &mut BTreeSet<(ServiceId, Slot)>) -> bool {
-    if uses_legacy_slot_rule(state) {
-        return !state.is_occupied(task.service, task.slot, Some(task.id));
-    }
+/// `started_slots`.
+fn try_claim_slot(state: &State, task: &Task, started_slots: &mut StartedSlots) -> bool {
     let is_barred = state.service(task.service).is_none_or(|service| {
         service.removing || state.is_stopped(service) || state.is_held_back(service, task.template_version)
     });

@@ -14,7 +14,7 @@ pub(super) mod backups;
 pub(super) mod copies;
 pub(super) mod csi;
 pub(super) mod deleted;
-mod legacy_removal;
+pub(super) mod legacy_removal;
 pub(super) mod project_directories;
 pub(super) mod stand_ins;
 pub(super) mod standbys;
@@ -125,9 +125,6 @@ pub(crate) fn remove(name: &str, force: bool) -> Handler<'_> {
     Rules::for_users(Level::THIRD, check, audit).with_effects(move |state| {
         let volume = find_volume(state, name)?;
         let services = state.services_using_volume(name);
-        if state.level() < Level::VOLUME_REPORTS {
-            return legacy_removal::remove(state, volume, &services, force);
-        }
         volume_data::check_not_being_copied(state, volume)?;
         let record = if services.is_empty() {
             if force { VolumeRecord::DeleteNow } else { VolumeRecord::DeleteWithData }
@@ -180,7 +177,7 @@ fn remove_everywhere(state: &State, volume: &Volume, record: VolumeRecord) -> Ve
     let mut events = Vec::new();
     if record == VolumeRecord::Keep {
         // Backups of the empty volume would make the good backups expire, so they are paused.
-        events.extend(backups::pause(state, volume));
+        events.extend(backups::pause(volume));
         events.extend(volume.data.list_homes().map(|node| Event::VolumeUnplaced { name: name(), node }));
         events.extend(nodes_with_data.into_iter().chain(unreported).map(request_deletion));
     } else if record == VolumeRecord::DeleteNow || nodes_with_data.is_empty() {

@@ -195,14 +195,6 @@ pub struct BackupWarnings {
     pub same_disk: String,
 }
 
-impl BackupWarnings {
-    /// Returns the value for [`BackupResult::warnings`] at a feature level.
-    #[must_use]
-    pub fn store_at(self, level: Level) -> Option<Arc<Self>> {
-        (level >= Level::BACKUP_WARNINGS).then(|| Arc::new(self))
-    }
-}
-
 impl BackupResult {
     /// Returns the level of a command with this result. `base` is the level of the command itself.
     pub(crate) fn find_level(&self, base: Level) -> Level {

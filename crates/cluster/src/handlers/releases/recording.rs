@@ -3,7 +3,6 @@
 use crate::{
     access::credit_template,
     event::Event,
-    level::Level,
     model::{
         Baseline, INGRESS_NETWORK, Progress, Release, ReleaseOrigin, Service, ServiceChange, ServiceSpec,
         Stack,
@@ -20,9 +19,6 @@ pub(crate) fn record_release(state: &State, origin: ReleaseOrigin, events: Vec<E
 /// Completes `release` with the effects of `events`, and adds it to them.
 pub(crate) fn record(state: &State, mut release: Release, mut events: Vec<Event>) -> Vec<Event> {
     let Some(Event::StackUpdated { stack: name, volumes }) = events.first() else { return events };
-    if state.level() < Level::RELEASES {
-        return events;
-    }
     let stack = state.stack(name).map(Arc::as_ref);
     release.number = stack.map_or(0, |stack| stack.version) + 1;
     release.created = state.now();
@@ -34,12 +30,10 @@ pub(crate) fn record(state: &State, mut release: Release, mut events: Vec<Event>
             release.dropped_volumes.insert(volume.clone(), spec.clone());
         }
     }
-    if state.level() >= Level::EARLIER_VOLUMES {
-        for (volume, spec) in volumes {
-            let earlier = stack.and_then(|stack| stack.volumes.get(volume));
-            if earlier != Some(spec) {
-                release.earlier_volumes.insert(volume.clone(), earlier.cloned());
-            }
+    for (volume, spec) in volumes {
+        let earlier = stack.and_then(|stack| stack.volumes.get(volume));
+        if earlier != Some(spec) {
+            release.earlier_volumes.insert(volume.clone(), earlier.cloned());
         }
     }
     for event in &events {

@@ -122,7 +122,7 @@ pub(crate) fn derive_rollback(state: &State, rollback: &Rollback) -> EventsResul
         Some((&**state.service_named(&ServiceName::new(&name, &failure.service))?, failure))
     });
     if let Some((service, failure)) = failed {
-        let explanations = explain_rollouts(state, stack, rollback, (service, failure), &events);
+        let explanations = explain_rollouts(state, rollback, (service, failure), &events);
         events.extend(explanations);
     }
     events.extend(skips);
@@ -130,9 +130,8 @@ pub(crate) fn derive_rollback(state: &State, rollback: &Rollback) -> EventsResul
     events.extend(projects::apply_stack(state, &spec)?);
 
     let answer = if undoes_commit(stack, rollback) { Acceptance::Given } else { Acceptance::Awaited };
-    let has_acceptance = rollback.failure.is_some() && state.level() >= Level::RELEASE_ACCEPTANCE;
     let release = Release {
-        acceptance: has_acceptance.then_some(answer),
+        acceptance: rollback.failure.is_some().then_some(answer),
         origin: if rollback.failure.is_some() { ReleaseOrigin::Rollback } else { ReleaseOrigin::Undo },
         undoes: rollback.undoes.clone(),
         kept: rollback.kept.clone(),
@@ -205,13 +204,11 @@ fn undoes_commit(stack: &Stack, rollback: &Rollback) -> bool {
 /// If the failed service keeps its tasks, its update pauses.
 fn explain_rollouts(
     state: &State,
-    stack: &Stack,
     rollback: &Rollback,
     (failed, failure): (&Service, &Failure),
     events: &[Event],
 ) -> Vec<Event> {
     let after = state.with_events(events);
-    let is_accepted = state.level() < Level::RELEASE_ACCEPTANCE && undoes_commit(stack, rollback);
     let mut explanations = Vec::new();
     for event in events {
         let Event::ServiceUpdated { id, rollout: Some(_), .. } = event else { continue };
@@ -236,7 +233,6 @@ fn explain_rollouts(
             is_automatic: true,
             canary_versions: canary_versions.unwrap_or_default(),
             cause,
-            is_accepted,
             ..rollout.clone()
         };
         explanations.push(Event::RolloutChanged { id: *id, rollout });

@@ -7,7 +7,6 @@
 use crate::{
     event::Event,
     ids::TaskId,
-    level::Level,
     model::{
         ImageMount, MAX_IMAGE_VOLUMES, Mode, RUN_STACK, Service, ServiceSpec, Slot, Volume,
         find_image_volume_name, find_volume_owner, format_slot_volume_name, is_declared,
@@ -20,7 +19,7 @@ use std::{collections::BTreeSet, sync::Arc};
 /// their paths. Without `wanted`, the service is removed, and a later one of its name gets them.
 pub(super) fn keep(state: &State, service: &Service, wanted: Option<&ServiceSpec>) -> Vec<Event> {
     let mut events = Vec::new();
-    if state.level() < Level::IMAGE_VOLUMES || !state.follows_compose(service) || service.spec.mode.is_job() {
+    if !state.follows_compose(service) || service.spec.mode.is_job() {
         return events;
     }
     let mut paths = service.list_anonymous_paths();

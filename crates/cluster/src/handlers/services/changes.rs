@@ -22,9 +22,6 @@ pub(crate) fn accept_rollbacks(state: &State, spec: &StackSpec, events: &[Event]
             |event| matches!(event, Event::ServiceUpdated { id, rollout: Some(_), .. } if *id == service.id),
         )
     };
-    if state.level() < Level::ACCEPTED_ROLLBACKS {
-        return Vec::new();
-    }
     let services = state.services_of(&spec.name).filter(|service| {
         state.awaits_acceptance(service)
             && spec.services.contains_key(&*service.name.service)
@@ -49,9 +46,7 @@ pub(crate) fn accept_rollbacks(state: &State, spec: &StackSpec, events: &[Event]
     );
     if let Some((rollback, _, name)) = removal {
         let (stack, number) = (Arc::<str>::from(spec.name.as_str()), rollback.number);
-        if state.level() >= Level::RELEASE_ACCEPTANCE {
-            accepted.push(Event::ReleaseAccepted { stack: stack.clone(), number });
-        }
+        accepted.push(Event::ReleaseAccepted { stack: stack.clone(), number });
         let reason = format!("the stack was applied without {name}");
         accepted.push(Event::ReleaseEnded { stack, number, outcome: rollback.outcome, reason });
     }

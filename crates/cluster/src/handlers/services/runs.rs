@@ -111,8 +111,7 @@ fn create(state: &State, name: &str, spec: &ServiceSpec) -> Result<NewRun, Rejec
             .any(|previous| state.tasks_of(previous.id).any(|task| !task.is_final()))
     };
     let needs_exclusive_data = !is_standalone && spec.template.container.writes_data();
-    let has_to_wait =
-        state.level() >= Level::EXCLUSIVE_DATA && needs_exclusive_data && has_live_predecessor();
+    let has_to_wait = needs_exclusive_data && has_live_predecessor();
     let desired = if has_to_wait { DesiredState::Ready } else { DesiredState::Running };
     let mut events = networks.events;
     events.extend([

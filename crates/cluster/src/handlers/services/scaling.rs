@@ -17,7 +17,7 @@ use std::sync::Arc;
 /// Changes the number of tasks, unless the service has changed since the decision. The version of the stack
 /// stays, because a plan that was made with the old number is still right.
 pub(crate) fn scale(id: ServiceId, version: u64, replicas: u32, reason: &Arc<str>) -> Handler<'_> {
-    Rules::for_controllers(Level::SIXTH).with_events(move |state| {
+    let handler = Rules::for_controllers(Level::SIXTH).with_events(move |state| {
         let Some(service) = state.service(id) else { return Vec::new() };
         let is_outdated = service.version != version || service.removing || state.is_stopped(service);
         let is_within_limits =
@@ -25,10 +25,10 @@ pub(crate) fn scale(id: ServiceId, version: u64, replicas: u32, reason: &Arc<str
         if is_outdated || !is_within_limits || count_replicas(&service.spec) == replicas {
             return Vec::new();
         }
-        if replicas == 0 && has_become_needed(state, service) {
-            return Vec::new();
-        }
         vec![Event::ServiceScaled { id, replicas, reason: reason.clone() }]
+    });
+    handler.ignore_if(Level::SLEEP_DEPENDENCY_CHECK, move |state| {
+        replicas == 0 && state.service(id).is_some_and(|service| has_become_needed(state, service))
     })
 }
 
@@ -36,9 +36,7 @@ pub(crate) fn scale(id: ServiceId, version: u64, replicas: u32, reason: &Arc<str
 /// job that depends on it may have started since the leader's decision.
 fn has_become_needed(state: &State, service: &Service) -> bool {
     // `has_users` is a quick test whether any service depends on this one, and `find_needed` the full one.
-    state.level() >= Level::SLEEP_DEPENDENCY_CHECK
-        && has_users(state, service)
-        && find_needed(state).contains_key(&service.id)
+    has_users(state, service) && find_needed(state).contains_key(&service.id)
 }
 
 /// Stores why the number of replicas does not follow the load, and why a service that could sleep is awake.

@@ -138,7 +138,7 @@ pub(super) fn advance<'a>(name: &'a str, number: u64, step: &'a DeploymentStep) 
         updated.message.clear();
         updated.is_repetition = false;
         // Only a preparation quotes files and builds.
-        updated.details = (state.level() >= Level::DEPLOYMENT_DETAILS).then(String::new);
+        updated.details = Some(String::new());
         match step {
             DeploymentStep::Delay { commit, message, details, is_repetition } => {
                 updated.commit = commit.clone();
@@ -289,13 +289,13 @@ fn begin_trial(draft: &mut Draft<'_>, name: &str, stack: &SourceStack, command: 
             "somebody else has created a stack {name}; rename the branch"
         )));
     }
-    let trial = match &stack.trial {
-        // The previous commit is not known to work, so a failure takes both back.
-        Some(trial) if trial.phase == TrialPhase::Applied && can_continue(state, name, trial) => {
-            trial.clone()
-        }
-        _ if state.level() < Level::RELEASES => legacy::create_trial(state, name, stack),
-        _ => create_trial(state, name, stack, command),
+    // If the previous commit is not known to work, a failure takes both back.
+    let open = stack.trial.as_ref().filter(|trial| trial.phase == TrialPhase::Applied);
+    let trial = if state.level() < Level::RELEASES {
+        open.cloned().unwrap_or_else(|| legacy::create_trial(state, name, stack))
+    } else {
+        let continued = open.filter(|trial| can_continue(state, name, trial));
+        continued.cloned().unwrap_or_else(|| create_trial(state, name, stack, command))
     };
     draft.supersede(name, &[DeploymentState::Deploying]);
     draft.edit_stack(name).trial = Some(trial);
@@ -322,7 +322,7 @@ fn can_continue(state: &State, name: &str, trial: &Trial) -> bool {
     let has_failed =
         |release: &Release| release.outcome == ReleaseOutcome::Failed || release.outcome.is_taken_back();
     let is_intact = state.stack(name).is_none_or(|stack| !trial.list_releases(stack).any(has_failed));
-    state.level() < Level::RELEASES || (trial.first_release.is_some() && is_intact)
+    trial.first_release.is_some() && is_intact
 }
 
 /// Returns a trial that begins with the release which `command` makes.

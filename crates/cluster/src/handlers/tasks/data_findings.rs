@@ -6,7 +6,6 @@
 use crate::{
     command::TaskReport,
     event::Event,
-    level::Level,
     model::{
         DataFinding, DataId, DataMount, DataObservation, DataRecord, DataWriter, DesiredState, Service, Task,
         TaskState,
@@ -21,9 +20,6 @@ type Records<'a> = BTreeMap<DataId, Cow<'a, DataRecord>>;
 /// Returns the effects of accepted reports, which are among `events`. `new_volumes` are the events with which
 /// these reports create image volumes.
 pub(super) fn record(state: &State, events: &[Event], new_volumes: &[Event]) -> Vec<Event> {
-    if state.level() < Level::DATA_RECORDS {
-        return Vec::new();
-    }
     let extended = (!new_volumes.is_empty()).then(|| state.with_events(new_volumes));
     let state = extended.as_ref().unwrap_or(state);
     let mut records = Records::new();
@@ -38,9 +34,7 @@ pub(super) fn record(state: &State, events: &[Event], new_volumes: &[Event]) -> 
 
 /// Returns whether a report that repeats the state of its task has news about its data.
 pub(super) fn has_changes(state: &State, report: &TaskReport) -> bool {
-    state.level() >= Level::DATA_RECORDS
-        && !report.state.is_final()
-        && !derive_events(state, report, &mut Records::new()).is_empty()
+    !report.state.is_final() && !derive_events(state, report, &mut Records::new()).is_empty()
 }
 
 /// Returns the observations of one report that change a record.

@@ -92,10 +92,9 @@ pub(crate) fn record_check<'a>(names: &'a [String], check: &'a RepositoryCheck) 
 
 /// Returns the event that pauses the backups of a volume whose data is replaced or lost. Otherwise, new
 /// backups of the wrong data would make the good backups expire.
-pub(crate) fn pause(state: &State, volume: &Volume) -> Option<Event> {
+pub(crate) fn pause(volume: &Volume) -> Option<Event> {
     let is_needed = volume.backups.last_good.is_some() && !volume.backups.paused && !volume.removing;
-    (is_needed && state.level() >= Level::PAUSED_BACKUPS)
-        .then(|| Event::BackupsPaused { name: volume.name.clone(), paused: true })
+    is_needed.then(|| Event::BackupsPaused { name: volume.name.clone(), paused: true })
 }
 
 /// Rejects the backup policy that the stack `spec` declares for the volume `name`, if the volume belongs to

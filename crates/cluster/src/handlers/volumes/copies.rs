@@ -98,7 +98,7 @@ pub(crate) fn switch(name: &str, id: NodeId) -> Handler<'_> {
         events.extend(standbys::leave_lost_store(state, volume, id));
         events.push(Event::VolumePlaced { name: volume.name.clone(), node: id });
         // Backups of older data must not replace the good ones.
-        events.extend(backups::pause(state, volume));
+        events.extend(backups::pause(volume));
         Ok(events)
     })
 }
@@ -114,10 +114,7 @@ pub(super) fn accept_outdated_writer(state: &State, volume: &Volume, node: NodeI
 /// Rejects the assignment of a volume to the `successor` of its node, if another node has a copy that would
 /// be ignored.
 pub(crate) fn check_successor(state: &State, volume: &Volume, successor: &Node) -> Result<(), Rejection> {
-    if state.level() < Level::VOLUME_COPIES
-        || volume.removing
-        || planted_bugs::is_active(Bug::SuccessorUnchecked)
-    {
+    if volume.removing || planted_bugs::is_active(Bug::SuccessorUnchecked) {
         return Ok(());
     }
     standbys::check_no_waiting_copy(state, volume)?;

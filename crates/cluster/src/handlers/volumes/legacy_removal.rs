@@ -1,24 +1,14 @@
 //! Removal of volumes at feature level 3. Old logs are replayed with this rule, so it must not change.
 
-use super::create_in_use_error;
-use crate::{
-    event::Event,
-    handlers::rules::EventsResult,
-    model::{ServiceName, Volume},
-    state::State,
-};
-use std::collections::BTreeSet;
+use super::{create_in_use_error, find_volume};
+use crate::{event::Event, handlers::rules::EventsResult, state::State};
 
 /// Removes a volume below feature level 4, where nodes do not report which volumes they have data of.
-/// `services` are the services that use the volume.
-pub(super) fn remove(
-    state: &State,
-    volume: &Volume,
-    services: &BTreeSet<ServiceName>,
-    force: bool,
-) -> EventsResult {
+pub(in crate::handlers) fn remove(state: &State, name: &str, force: bool) -> EventsResult {
+    let volume = find_volume(state, name)?;
+    let services = state.services_using_volume(name);
     if !services.is_empty() {
-        return Err(create_in_use_error(&volume.name, services));
+        return Err(create_in_use_error(&volume.name, &services));
     }
     let name = volume.name.clone();
     // A node that has left will never report the deletion.

@@ -62,7 +62,7 @@ fn place_stand_in(state: &State, stack: &str, path: &str, node: NodeId) -> Vec<E
     if let Some(volume) = existing {
         let homes = volume.data.list_homes();
         events.extend(homes.map(|old| Event::VolumeUnplaced { name: name.clone(), node: old }));
-        events.extend(backups::pause(state, volume));
+        events.extend(backups::pause(volume));
     }
     events.push(Event::VolumePlaced { name, node });
     events

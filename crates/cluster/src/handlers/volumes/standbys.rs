@@ -62,7 +62,7 @@ pub(crate) fn change(change: &StandbyChange) -> Handler<'_> {
     })
 }
 
-fn create_conflict() -> Rejection {
+pub(in crate::handlers) fn create_conflict() -> Rejection {
     Rejection::Conflict("the standby has changed meanwhile".to_owned())
 }
 
@@ -185,7 +185,7 @@ fn take_step(state: &State, unit: &Unit<'_>, step: &StandbyStep) -> EventsResult
             Standby { has_copy: true, was_copied: true, joining: BTreeSet::new(), ..record.clone() }
         }
         (StandbyStep::RecordDelay(delay), _) => Standby { delay: delay.clone(), ..record.clone() },
-        (StandbyStep::RecordRound(round), _) if state.level() >= Level::VOLUME_COPIES => {
+        (StandbyStep::RecordRound(round), _) => {
             Standby { known_round: Some(round.clone()), ..record.clone() }
         }
         (StandbyStep::HandOver, StandbyPhase::Steady) => {
@@ -202,9 +202,7 @@ fn take_step(state: &State, unit: &Unit<'_>, step: &StandbyStep) -> EventsResult
         (StandbyStep::Promote { copied, loss }, StandbyPhase::Handover | StandbyPhase::Takeover) => {
             return promote(state, unit, *copied, *loss);
         }
-        (StandbyStep::ChooseArbiter(node), StandbyPhase::Steady)
-            if state.level() >= Level::LEASE_ARBITERS && record.arbiter.is_none() =>
-        {
+        (StandbyStep::ChooseArbiter(node), StandbyPhase::Steady) if record.arbiter.is_none() => {
             let node = find_node(state, *node)?.id;
             announce_arbiter(state, record, StandbyArbiter { node, is_dismissed: false })
         }

@@ -116,7 +116,7 @@ fn handle_vanished_volumes(state: &State, node: &Node, held: &BTreeSet<Arc<str>>
         // The data was deleted on the volume's node, so it may go on as an empty volume, whose backups must
         // not replace the good ones. After a restore, `handle_missing_volumes` covers this case.
         if volume.data.is_on(id) && !node.volumes.awaits_report {
-            events.extend(backups::pause(state, volume));
+            events.extend(backups::pause(volume));
             if state.expects_data_on(volume, id) {
                 events.push(Event::VolumeMissing { name: name.clone(), node: id, is_missing: true });
             }
@@ -141,7 +141,7 @@ fn handle_missing_volumes(state: &State, id: NodeId, held: &BTreeSet<Arc<str>>) 
     let mut events = Vec::new();
     let mut tasks = BTreeSet::new();
     for volume in missing {
-        events.extend(backups::pause(state, volume));
+        events.extend(backups::pause(volume));
         events.push(Event::VolumeUnplaced { name: volume.name.clone(), node: id });
         let tasks_here =
             state.tasks_using_volume(&volume.name).filter(|task| task.node == Some(id) && task.is_wanted());
@@ -238,7 +238,7 @@ pub(crate) fn set_node(name: &str, id: NodeId) -> Handler<'_> {
         // The agent has not created such a directory, so the waiting tasks only need its consent.
         if volume.data.find_waiting_task(id).is_some() && !volume.spec.is_directory() {
             let accepted = accept_present(state, DataId::Volume(volume.name.clone()), id);
-            return Ok([accepted].into_iter().chain(backups::pause(state, volume)).collect());
+            return Ok([accepted].into_iter().chain(backups::pause(volume)).collect());
         }
         if let Some(result) = super::copies::accept_outdated_writer(state, volume, id) {
             return result;
@@ -334,7 +334,7 @@ fn reassign(state: &State, volume: &Volume, node: &Node) -> EventsResult {
     }
     // The new node may have other data or none, whose backups must not replace the good ones.
     if is_new_node {
-        events.extend(backups::pause(state, volume));
+        events.extend(backups::pause(volume));
     }
     let wanted = tasks_elsewhere().filter(|task| task.is_wanted());
     events.extend(wanted.map(|task| Event::TaskDesired { id: task.id, desired: DesiredState::Shutdown }));

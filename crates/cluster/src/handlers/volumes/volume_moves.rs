@@ -20,7 +20,7 @@ use crate::{
     ids::NodeId,
     level::Level,
     model::{AuditEntry, DesiredState, Node, NodeState, Slot, Volume, VolumeMove},
-    state::{Rejection, RejectionKind, State, volumes::check_users_start_again},
+    state::{Rejection, RejectionKind, State, advise_client_upgrade, volumes::check_users_start_again},
 };
 use std::sync::Arc;
 
@@ -128,8 +128,7 @@ pub(crate) fn check_movable<'a>(
         ));
     }
     if to.volumes.has_data_of(name) {
-        let is_advised = state.level() >= Level::CLIENT_UPGRADE_ADVICE;
-        let upgrade = if is_advised { " (upgrade the client if it lacks that option)" } else { "" };
+        let upgrade = advise_client_upgrade(state.level());
         return Err(RejectionKind::OtherDataOnTarget.advise(
             state.level(),
             [

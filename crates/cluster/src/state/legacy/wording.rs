@@ -30,3 +30,8 @@ pub(crate) fn advise_force(level: Level) -> &'static str {
     let is_advised = level >= Level::CLIENT_UPGRADE_ADVICE;
     if is_advised { " --force; upgrade the client if it lacks that option" } else { "" }
 }
+
+/// Returns the remark after a command with an option that older clients lack.
+pub(crate) fn advise_client_upgrade(level: Level) -> &'static str {
+    if level >= Level::CLIENT_UPGRADE_ADVICE { " (upgrade the client if it lacks that option)" } else { "" }
+}
