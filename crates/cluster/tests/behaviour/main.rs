@@ -66,6 +66,7 @@ mod node_faults;
 mod node_trouble;
 mod nodes;
 mod notices;
+mod older_commands;
 mod older_states;
 mod one_offs;
 mod outdated;

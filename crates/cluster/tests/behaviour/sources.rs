@@ -14,6 +14,7 @@ use wharf_cluster::{
     command::{Command, DeploymentStep, Preparation, SourceChange},
     handlers::check_command,
     ids::{Millis, Timestamp},
+    level::Level,
     model::{
         Blob, Commit, Condition, Delegate, Deployment, DeploymentState, FailureAction, FileKind, FileSpec,
         FileUse, Grant, Order, Port, ServiceName, ServiceSpec, Source, SourceSecret, SourceSpec, SourceStack,
@@ -29,7 +30,12 @@ use wharf_cluster::{
 const URL: &str = "git@forge.test:team/shop.git";
 
 pub fn start(spec: SourceSpec) -> World {
-    let mut world = World::at_newest_level(2);
+    start_at(Level::NEWEST, spec)
+}
+
+fn start_at(level: Level, spec: SourceSpec) -> World {
+    let mut world = World::with_nodes(2);
+    world.propose(Command::RaiseLevel { to: level }).unwrap();
     let secrets = [(SourceSecret::Token, Blob::from(b"sealed".to_vec()))].into();
     let source = Box::new(Source { name: "shop".into(), spec, secrets, ..Source::default() });
     world.request(SourceChange::Set { source }.into()).unwrap();
@@ -572,5 +578,23 @@ fn the_details_of_a_refusal_stay_apart_from_its_summary_in_both_stored_forms() {
         let refused = read_last(&world);
         assert_eq!(DeploymentMessage::of(&refused), expected);
         assert_eq!(refused.message.contains("TOKEN"), !has_parts);
+    }
+}
+
+#[test]
+fn level_8_accepts_the_rollback_of_a_commit_in_its_rollouts_and_stores_no_details() {
+    for level in [Level::EIGHTH, Level::NEWEST] {
+        let mut world = start_at(level, SourceSpec::default());
+        deploy(&mut world, '1', &[("web", watch("web:1", 1))]);
+        let failed = deploy(&mut world, '2', &[("web", watch("failing:2", 1))]);
+        assert_eq!(failed.state, DeploymentState::RolledBack, "{failed:?}");
+        let is_older = level == Level::EIGHTH;
+        assert_eq!(world.service("shop/web").rollout.as_ref().unwrap().is_accepted, is_older);
+        assert_eq!(
+            world.state.stack("shop").unwrap().releases.last().unwrap().acceptance.is_none(),
+            is_older
+        );
+        assert_eq!(failed.details.is_none(), is_older);
+        assert_eq!(read_stack(&world, "shop").running.unwrap().details.is_none(), is_older);
     }
 }
