@@ -97,7 +97,7 @@ fn the_first_guide_works_on_one_server() {
         cluster.agent_host(0).address
     );
     let replacements = [
-        ("ssh-copy-id -i backup-key saver@198.51.100.9", copy_key.as_str()),
+        ("ssh-copy-id -f -i backup-key saver@198.51.100.9", copy_key.as_str()),
         ("198.51.100.9", host.address.as_str()),
         ("curl https:", curl.as_str()),
     ];
@@ -176,6 +176,13 @@ fn a_database_is_dumped_and_gets_a_new_major_version() {
     for reader in &mut readers {
         reader.follow_guide();
     }
+}
+
+#[test]
+fn a_service_a_volume_and_a_project_are_renamed_with_their_data() {
+    let cluster = start_cluster(Options { controllers: 1, agents: 1, ..Options::default() });
+    cluster.run_ok(&["build", "-t", "nginx:1.27-alpine", &format!("{FILES}/idle")]);
+    Reader::open(&cluster, "docs/renaming.md", &[]).follow_guide();
 }
 
 #[test]
