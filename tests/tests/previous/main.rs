@@ -6,6 +6,7 @@ mod agents;
 mod changes;
 mod client;
 mod defaults;
+mod ledger;
 mod office;
 mod output;
 mod programs;

@@ -1,6 +1,6 @@
 //! What a cluster stores besides the shop: settings, accounts, history, a source and a standalone container.
 
-use crate::{programs::TIMEOUT, shop::read_file};
+use crate::{ledger, programs::TIMEOUT, shop::read_file};
 use std::process::Command;
 use wharf_tests::{Cluster, GitRepository, GitServer, wait_until};
 
@@ -42,7 +42,7 @@ pub struct Office {
 }
 
 impl Office {
-    /// Stores everything. The shop must run, and `image` is a web server.
+    /// Stores everything. The shop and the ledger must run, and `image` is a web server.
     pub fn create(cluster: &Cluster, image: &str) -> Self {
         for (store, _, _) in RECORDS {
             cluster.run_line(store);
@@ -56,8 +56,8 @@ impl Office {
         cluster.docker().run_ok(&["run", "--detach", "--name", "box", image]);
 
         // A node stores its measurements at the end of each minute.
-        let list = || cluster.run(&["stats", "--since", "1h", "-o", "name", "shop/db"]).stdout;
-        wait_until("the history has a sample", 2 * TIMEOUT, list, |names| names == b"shop/db\n");
+        let list = || cluster.run(&["stats", "--since", "1h", "-o", "name", ledger::SERVICE]).stdout;
+        wait_until("the history has a sample", 2 * TIMEOUT, list, |names| names == b"ledger/db\n");
         let measurements = format!("stats --since 1h --until {:.0} -o name", jiff::Timestamp::now());
         Office { _server: server, blog, certificate, measurements }
     }
@@ -67,7 +67,7 @@ impl Office {
         for (read, text) in RECORDS.map(|(_, read, text)| (read, text)).into_iter().chain(HISTORY) {
             cluster.wait_for_output(read, &[text]);
         }
-        cluster.wait_for_output(&self.measurements, &["shop/db"]);
+        cluster.wait_for_output(&self.measurements, &[ledger::SERVICE]);
         assert_eq!(read_file(cluster, "blog/web", "/post"), "first");
         cluster.wait_for_route(0, "https://blog.test/", &["--cacert", &self.certificate]);
     }

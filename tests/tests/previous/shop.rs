@@ -1,9 +1,8 @@
 //! The stack `shop`, which has data of every kind, and the accounts and backups around it.
 
 use crate::programs::TIMEOUT;
-use serde_json::Value;
 use std::{fs, path::Path};
-use wharf_tests::{Cluster, import_hello, wait_for, wait_until};
+use wharf_tests::{Cluster, wait_until};
 
 /// Services whose tasks keep running.
 pub const SERVICES: [&str; 5] = ["shop/web", "shop/caller", "shop/site", "shop/db", "shop/orders"];
@@ -70,19 +69,17 @@ const BROUGHT: [(&str, &str, &str); 4] = [
 
 /// Data that the owner of the shop keeps outside of the cluster.
 pub struct Shop {
-    /// Image of its web server.
-    pub image: String,
     /// Path of the Compose file.
     pub file: String,
     /// Path of a copy with another schedule of the job. Its plan has a difference and a note.
     pub edited_file: String,
     /// Path of a backup of the cluster.
     pub backup: String,
-    /// Node and name of the former copy of `shop_orders`.
-    pub former_copy: (String, String),
     /// Path of the certificate of the routes' CA.
     authority: String,
     token: String,
+    /// Image of the web server.
+    image: String,
 }
 
 /// Writes the files of a project to a directory in that of the cluster. Returns the path of its Compose file.
@@ -110,34 +107,17 @@ pub fn wait_until_healthy(cluster: &Cluster) {
     wait_until("there is no problem", TIMEOUT, || cluster.run(&["status"]), |output| output.status.success());
 }
 
-/// Returns `shop_orders` to a snapshot, so that only a former copy has the file `lost`. Returns the node and
-/// the name of that copy.
-fn create_former_copy(cluster: &Cluster) -> (String, String) {
-    cluster.run_line("volume snapshot shop_orders --name good");
-    write_file(cluster, "shop/orders", "/data/lost", "lost");
-    let writer = cluster.running_tasks("shop/orders").remove(0).node;
-    cluster.run_line(&format!("volume use shop_orders --node {writer} --snapshot good --force"));
-    cluster.wait_for_exit("exec shop/orders cat /data/lost", 1, &["No such file"]);
-    wait_for("the former copy is listed", TIMEOUT, || {
-        let copies = cluster.read_json(&["get", "volumes", "shop_orders"])[0]["all_copies"].take();
-        let is_former = |copy: &&Value| copy["role"] == "former" && copy["node"] == *writer;
-        let name = copies.as_array()?.iter().find(is_former)?["snapshot"].as_str()?.to_owned();
-        Some((writer.clone(), name))
-    })
-}
-
 impl Shop {
     /// Applies two versions of the stack, writes its data, and saves that in the snapshot `old` and in
     /// backups.
-    pub fn create(cluster: &Cluster) -> Self {
-        let image = import_hello(cluster, "1");
+    pub fn create(cluster: &Cluster, image: &str) -> Self {
         let repository = cluster.path("repository");
         fs::create_dir(&repository).expect("create a directory");
         let password = cluster.write_file("password", "correct horse battery");
         cluster.run_line(&format!(
             "backup --repository {repository} --password-file {password} --schedule @yearly"
         ));
-        let stack = STACK.replace("IMAGE", &image).replace("UPLOADS", &cluster.path("uploads"));
+        let stack = STACK.replace("IMAGE", image).replace("UPLOADS", &cluster.path("uploads"));
         let edited = stack.replace("x-wharf-schedule: '@yearly'", "x-wharf-schedule: '@monthly'");
         let files = [
             ("compose.yaml", stack.as_str()),
@@ -156,7 +136,6 @@ impl Shop {
             write_file(cluster, service, path, path);
         }
         write_file(cluster, "shop/db", "/proc/1/fd/1", "'opened\\n'");
-        let former_copy = create_former_copy(cluster);
         cluster.run_line("restart shop/report");
         cluster.run_line("volume snapshot shop_data --name old");
         cluster.run_line("volume backup shop_data");
@@ -169,16 +148,11 @@ impl Shop {
         cluster.run_ok(&["backup", &backup]);
         cluster.run_line("backup --now");
         let read = || cluster.run_line("volume ls");
-        wait_until("the standby has a copy", TIMEOUT, read, |list| list.contains("s old)"));
-        Shop {
-            image,
-            file,
-            edited_file: cluster.path("shop/edited.yaml"),
-            backup,
-            former_copy,
-            authority,
-            token,
-        }
+        wait_until("the standbys of the shop and the ledger have copies", TIMEOUT, read, |list| {
+            list.matches("s old)").count() == 2
+        });
+        let edited_file = cluster.path("shop/edited.yaml");
+        Shop { file, edited_file, backup, authority, token, image: image.to_owned() }
     }
 
     /// Checks the files in the containers, the route with TLS, the logs, the image, and the accounts.

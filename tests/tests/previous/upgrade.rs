@@ -1,6 +1,7 @@
 //! The upgrade of a whole cluster with data, under requests.
 
 use crate::{
+    ledger::{self, Ledger},
     office::{self, Office},
     output::list_facts,
     programs::{TIMEOUT, find_previous, list_containers, replace_agent, start_previous, upgrade_controllers},
@@ -8,7 +9,7 @@ use crate::{
     shop::{self, Shop, read_file, wait_until_healthy, write_file},
 };
 use nix::sys::signal::Signal;
-use wharf_tests::{Cluster, program_directory, wait_until};
+use wharf_tests::{Cluster, import_hello, program_directory, wait_until};
 
 #[test]
 fn an_upgrade_keeps_containers_requests_data_and_output() {
@@ -16,16 +17,18 @@ fn an_upgrade_keeps_containers_requests_data_and_output() {
     cluster.run_line(&format!("registry set {} --default --cache", cluster.registry_address()));
     let standby_host = cluster.add_host("standby", 21);
     let mut standby = cluster.start_standby_registry(&standby_host, "standby");
-    let shop = Shop::create(&cluster);
-    let office = Office::create(&cluster, &shop.image);
+    let image = import_hello(&cluster, "1");
+    let ledger = Ledger::create(&mut cluster, &image);
+    let shop = Shop::create(&cluster, &image);
+    let office = Office::create(&cluster, &image);
     shop.expect_data(&cluster);
     office.expect_data(&cluster);
     wait_for_registry_standby(&cluster);
     wait_until_healthy(&cluster);
     let facts = list_facts(&cluster, &shop.edited_file);
-    let services = [&shop::SERVICES[..], &office::SERVICES].concat();
+    let services = [&shop::SERVICES[..], &office::SERVICES, &[ledger::SERVICE]].concat();
     let containers = list_containers(&cluster, &services);
-    assert_eq!(containers.len(), 9, "{containers:?}");
+    assert_eq!(containers.len(), 10, "{containers:?}");
     let requests = Requests::start(&cluster);
     let (served, failed) = count_calls(&cluster);
 
@@ -66,7 +69,7 @@ fn an_upgrade_keeps_containers_requests_data_and_output() {
     office.expect_deployment(&cluster);
     expect_undo(&cluster);
     expect_handover(&cluster);
-    expect_former_copy(&cluster, &shop.former_copy);
+    ledger.expect_former_copy(&cluster);
     expect_restores(&mut cluster, &shop);
 }
 
@@ -115,12 +118,6 @@ fn expect_handover(cluster: &Cluster) {
     cluster.run_line(&format!("volume move shop_orders --to {standby}"));
     assert_eq!(cluster.wait_for_running("shop/orders", 1, TIMEOUT)[0].node, standby);
     assert_eq!(cluster.run_line("exec shop/orders cat /data/orders /data/new"), "/data/ordersnew");
-}
-
-/// Starts a volume from the former copy that the previous agent has kept.
-fn expect_former_copy(cluster: &Cluster, (node, snapshot): &(String, String)) {
-    cluster.run_line(&format!("volume use shop_orders --node {node} --snapshot {snapshot} --force"));
-    cluster.wait_for_output("exec shop/orders cat /data/lost /data/orders", &["lost/data/orders"]);
 }
 
 /// Restores the snapshot and the backups that the previous programs have made.
