@@ -129,6 +129,7 @@ impl Restic {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fixtures::StoredNode;
 
     #[test]
     fn only_a_new_restic_prints_the_id_of_a_tagged_snapshot() {
@@ -137,5 +138,12 @@ mod tests {
 {"message_type":"summary","changed_snapshots":1}"#;
         assert_eq!(find_tagged_id(output).as_deref(), Some("9a02"));
         assert_eq!(find_tagged_id(TAGGED), None);
+    }
+
+    #[test]
+    fn the_note_of_level_9_is_found_by_its_volume() {
+        let node = StoredNode::unpack(9);
+        let notes = Notes(node.find(&format!("data/{NOTES_DIR}/*")));
+        assert_eq!(notes.list("shop_wiki_state-1").unwrap().len(), 1);
     }
 }

@@ -40,6 +40,14 @@ fn a_point_of_level_9_and_the_data_that_its_return_has_set_aside_come_back() {
 }
 
 #[test]
+fn the_points_of_level_9_are_found_by_their_path() {
+    let node = StoredNode::unpack(9);
+    let memory = node.read_json::<serde_json::Value>("data/seen-data/*").remove(0);
+    let store = Store::of(&node.find("data/volumes"), &DataId::parse(memory["path"].as_str().unwrap()));
+    assert_eq!(store.list().unwrap().len(), 2);
+}
+
+#[test]
 fn of_the_snapshots_of_level_9_only_that_of_the_restore_expires() {
     let node = StoredNode::unpack(9);
     let snapshots = Snapshots::of(&node.find("data/volumes"), "shop_data");
