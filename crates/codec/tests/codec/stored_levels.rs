@@ -1,4 +1,4 @@
-//! Compatibility with the versions whose highest feature level is 3 to 8 (see ADR 6): their backups can be
+//! Compatibility with the versions whose highest feature level is 3 to 9 (see ADR 6): their backups can be
 //! read, and the current version encodes the state in the same way.
 
 use crate::{decompress, encode};
@@ -6,13 +6,14 @@ use std::{collections::HashSet, io::Cursor, mem::discriminant};
 use wharf_cluster::{level::Level, model::MountKind, state::SnapshotItem};
 use wharf_codec::{backup::Backup, decode_snapshot};
 
-const BACKUPS: [(Level, &[u8]); 6] = [
+const BACKUPS: [(Level, &[u8]); 7] = [
     (Level::THIRD, include_bytes!("../fixtures/level3/backup")),
     (Level::FOURTH, include_bytes!("../fixtures/level4/backup")),
     (Level::FIFTH, include_bytes!("../fixtures/level5/backup")),
     (Level::SIXTH, include_bytes!("../fixtures/level6/backup")),
     (Level::SEVENTH, include_bytes!("../fixtures/level7/backup")),
     (Level::EIGHTH, include_bytes!("../fixtures/level8/backup")),
+    (Level::NINTH, include_bytes!("../fixtures/level9/backup")),
 ];
 
 /// Returns the snapshot in a backup. Before it are 16 bytes (magic, format version and header length) and the

@@ -5,7 +5,7 @@ use std::{env, fs, path::Path};
 use wharf_tests::{Cluster, Dockerd, Engine, Options, Process, busybox_rootfs, program_directory};
 
 #[test]
-#[ignore = "replaces the fixtures of the programs' level, which must not be released yet"]
+#[ignore = "replaces the fixtures of the programs' level, which must not be published yet"]
 fn write_the_fixtures() {
     let cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::with_real_disk() });
     let dockerd = Dockerd::start_on_node(&cluster, 0, Engine::Debian13);
