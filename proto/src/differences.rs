@@ -70,7 +70,11 @@ impl fmt::Display for v1::Difference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (&self.builds, &self.after) {
             (Some(v1::BuildChange { before, after }), Some(image)) => {
-                f.write_str(&escape_value(&format!("{}: {image} {before} -> {after}", self.setting)))
+                let text = match self.before.as_ref().filter(|earlier| *earlier != image) {
+                    Some(earlier) => format!("{earlier} {before} -> {image} {after} (another build)"),
+                    None => format!("{image} {before} -> {after}"),
+                };
+                f.write_str(&escape_value(&format!("{}: {text}", self.setting)))
             }
             _ => fmt::Display::fmt(&Difference::from(self), f),
         }

@@ -17,7 +17,10 @@ use std::{
 use tokio::time::timeout;
 use wharf_cluster::{
     keywords::Keyword,
-    model::{DOCKER_HUB, ImageParts, PullPolicy, explicit_registry, image_registry, qualify_image_name},
+    model::{
+        DOCKER_HUB, ImageParts, PullPolicy, explicit_registry, image_registry, qualify_image_name,
+        strip_registry,
+    },
 };
 use wharf_proto::{
     display::{service_image, strip_digest},
@@ -194,7 +197,11 @@ pub fn qualify_images(images: Vec<Image<'_>>, default_registry: &str) {
 
 /// Images that the services of a stack have in the cluster, by the services' names without the stack.
 #[derive(Debug, Default)]
-pub struct CurrentImages(BTreeMap<String, String>);
+pub struct CurrentImages {
+    images: BTreeMap<String, String>,
+    /// Pairs of a registry and one of its mirrors.
+    mirrors: BTreeSet<(String, String)>,
+}
 
 impl CurrentImages {
     /// Reads the images of a stack, which need not exist.
@@ -210,12 +217,29 @@ impl CurrentImages {
         // The full name of a service is `STACK/SERVICE`.
         let find_image =
             |service: &Service| Some((service.name.split_once('/')?.1.to_owned(), service_image(service)));
-        Ok(CurrentImages(services.iter().filter_map(find_image).collect()))
+        let mut mirrors = BTreeSet::new();
+        if !services.is_empty() {
+            for Registry { host, mirrors: hosts, .. } in
+                client.list::<Registry>(&list_request(Kind::Registry)).await?
+            {
+                mirrors.extend(hosts.into_iter().map(|mirror| (host.clone(), mirror)));
+            }
+        }
+        Ok(CurrentImages { images: services.iter().filter_map(find_image).collect(), mirrors })
     }
 
-    /// Returns the current image of a service with its digest, if its name and tag are `image`.
+    /// Returns the current image of a service with its digest, if its name and tag are `image`. That may name
+    /// a mirror of its registry, such as the registry that has replaced a lost one.
     pub fn find(&self, service: &str, image: &str) -> Option<&String> {
-        self.0.get(service).filter(|current| strip_digest(current) == image)
+        self.images.get(service).filter(|current| {
+            let name = strip_digest(current);
+            name == image || (strip_registry(name) == strip_registry(image) && self.is_mirrored(name, image))
+        })
+    }
+
+    /// Returns whether the registry of `image` is a mirror of that of `current`.
+    fn is_mirrored(&self, current: &str, image: &str) -> bool {
+        self.mirrors.contains(&(image_registry(current).to_owned(), image_registry(image).to_owned()))
     }
 }
 
@@ -267,7 +291,7 @@ impl PreferredRegistry<'_> {
         // Images that are built or already in use need no request, so services keep them even if the registry
         // does not respond.
         let is_known = |name: &String| {
-            self.built.contains(name) || current.0.values().any(|image| strip_digest(image) == name)
+            self.built.contains(name) || current.images.values().any(|image| strip_digest(image) == name)
         };
         let names = images.iter().filter_map(|image| self.format_full_image_name(&image.container.image));
         let names: BTreeSet<String> = names.filter(|name| !is_known(name)).collect();
@@ -327,7 +351,7 @@ impl ShortNames {
             if !self.0.contains(service) {
                 continue;
             }
-            let Some(before) = current.0.get(service) else { continue };
+            let Some(before) = current.images.get(service) else { continue };
             let from = image_registry(before);
             let to = image_registry(&container.image);
             let name = strip_registry(&container.image);
@@ -349,13 +373,6 @@ impl ShortNames {
         }
         problems
     }
-}
-
-/// Returns the name of an image without its registry: `ghcr.io/org/web:1` becomes `org/web:1`, and
-/// `docker.io/library/nginx` becomes `nginx`.
-fn strip_registry(image: &str) -> &str {
-    let path = explicit_registry(image).and_then(|host| image.get(host.len() + 1..)).unwrap_or(image);
-    if image_registry(image) == DOCKER_HUB { path.strip_prefix("library/").unwrap_or(path) } else { path }
 }
 
 /// Adds digests to images, and returns the services whose digest was not found. Such a service keeps the

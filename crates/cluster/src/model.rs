@@ -182,7 +182,7 @@ pub use proxy::{
 pub use published_port::{PortBinding, PublishedPort};
 pub use registry::{
     DOCKER_HUB, PROBED_REPOSITORY, Registry, RegistryLogin, RegistryReplica, RegistryRoles, RoleGuards,
-    explicit_registry, image_registry, qualify_image_name,
+    explicit_registry, image_registry, qualify_image_name, strip_registry,
 };
 pub use release::{
     Acceptance, Baseline, Progress, Release, ReleaseOrigin, ReleaseOutcome, RollbackHints, ServiceChange,

@@ -10,21 +10,17 @@ use futures::{FutureExt, StreamExt, stream};
 use super::ImageReader;
 use wharf_client::release_changes::tell_builds_apart;
 use wharf_cluster::{
-    model::{ServiceName, StackSpec},
+    model::{ImageParts, ServiceName, StackSpec, image_registry, strip_registry},
     state::State,
 };
-use wharf_proto::{
-    differences::DifferenceKind,
-    display::strip_digest,
-    v1::{BuildChange, PlannedChange},
-};
+use wharf_proto::v1::{BuildChange, PlannedChange};
 
 /// Longest wait for the registries. A plan does not fail for lack of their answers.
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// Largest number of images that one plan reads at the same time.
 const MAX_READS: usize = 8;
 
-/// Service whose image keeps its name, and gets another digest.
+/// Service whose image keeps its name, except perhaps for the registry, and gets another digest.
 pub(super) struct MovedTag {
     service: ServiceName,
     present: String,
@@ -36,17 +32,15 @@ pub(super) fn list_moved_tags(state: &State, spec: &StackSpec) -> Vec<MovedTag> 
         let service = ServiceName::new(&spec.name, name);
         let present = &state.service_named(&service)?.spec.template.container.image;
         let new = &wanted.template.container.image;
-        let are_pinned = present.contains('@') && new.contains('@');
-        (are_pinned && present != new && strip_digest(present) == strip_digest(new)).then(|| MovedTag {
-            service,
-            present: present.clone(),
-            new: new.clone(),
-        })
+        let [from, to] = [present, new].map(|image| ImageParts::split(strip_registry(image)));
+        (from.digest? != to.digest? && (from.repository, from.tag) == (to.repository, to.tag))
+            .then(|| MovedTag { service, present: present.clone(), new: new.clone() })
     });
     moved.collect()
 }
 
 /// Adds the version labels and dates to the difference of each service, if one of its two images has them.
+/// With another registry, the digests stand in for them, or the change would look like one of the address.
 pub(super) async fn name_builds(reader: &dyn ImageReader, moved: &[MovedTag], changes: &mut [PlannedChange]) {
     let mut images = BTreeSet::new();
     for tag in moved {
@@ -63,12 +57,12 @@ pub(super) async fn name_builds(reader: &dyn ImageReader, moved: &[MovedTag], ch
         let images = [&tag.present, &tag.new].map(|image| (image.as_str(), versions.get(image)));
         let is_known = images.iter().any(|(_, version)| version.is_some());
         let [before, after] = tell_builds_apart(images);
-        is_known.then(|| (tag.service.to_string(), BuildChange { before, after }))
+        let has_moved = image_registry(&tag.present) != image_registry(&tag.new);
+        (is_known || has_moved).then(|| (tag.service.to_string(), BuildChange { before, after }))
     });
     let mut builds = BTreeMap::from_iter(builds);
     for change in changes {
-        let mut settings = change.settings.iter_mut().filter(|difference| difference.setting == "image");
-        if let Some(image) = settings.find(|setting| setting.read_kind() == DifferenceKind::NewBuild) {
+        if let Some(image) = change.settings.iter_mut().find(|difference| difference.setting == "image") {
             image.builds = builds.remove(&change.service);
         }
     }

@@ -2,7 +2,7 @@
 
 use super::{DataEffect, EffectKind};
 use crate::{
-    model::{DataId, DataRecord, ServiceName, strip_digest},
+    model::{DataId, DataRecord, ServiceName, strip_digest, strip_registry},
     state::State,
 };
 use wharf_units::text::{escape_value, quote_word};
@@ -218,7 +218,7 @@ fn describe_replacement(state: &State, replacement: Option<&DataId>) -> String {
 
 fn describe_images(before: &str, after: &str, data: &str) -> String {
     let (before, after) = (escape_value(strip_digest(before)), escape_value(strip_digest(after)));
-    if before == after {
+    if strip_registry(&before) == strip_registry(&after) {
         format!("another build of {after} starts on the data in {data}, and may convert it")
     } else {
         format!("{after} starts on the data that {before} has in {data}, and may convert it, or fail on it")

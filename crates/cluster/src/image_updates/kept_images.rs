@@ -102,10 +102,9 @@ fn find_written_image<'a>(
         mount.is_some_and(|mount| !spec.services.contains_key(&*mount.service.service))
     };
     let left = state.list_data_written_by(&spec.name).filter(|(data, _)| is_left(data));
-    let repository = ImageParts::split(&wanted.template.container.image).repository;
+    let image = &wanted.template.container.image;
     let writers = own.chain(left.map(|(_, record)| record)).flat_map(DataRecord::list_writers);
-    let writers = writers
-        .filter(|writer| !writer.is_run() && ImageParts::split(&writer.image).repository == repository);
+    let writers = writers.filter(|writer| !writer.is_run() && state.is_same_repository(&writer.image, image));
     writers.max_by_key(|writer| writer.task).map(|writer| &*writer.image)
 }
 
@@ -203,11 +202,14 @@ fn list_following_jobs(state: &State, spec: &StackSpec) -> BTreeMap<String, Stri
 /// that choice.
 fn find_reason(state: &State, service: &Service, policy: &ImagePolicy, image: &str) -> Option<&'static str> {
     let history = &service.image_history;
-    let current = ImageParts::split(&service.spec.template.container.image);
-    let wanted = ImageParts::split(image);
-    if current == wanted || current.repository != wanted.repository || undoes_failed_change(service, image) {
+    let running = &service.spec.template.container.image;
+    if state.is_same_build(running, image)
+        || !state.is_same_repository(running, image)
+        || undoes_failed_change(state, service, image)
+    {
         return None;
     }
+    let (current, wanted) = (ImageParts::split(running), ImageParts::split(image));
     if current.tag != wanted.tag {
         let runs_higher_version =
             policy.find_range().is_some_and(|range| range.is_successor(wanted.tag, current.tag));
@@ -229,7 +231,7 @@ fn find_reason(state: &State, service: &Service, policy: &ImagePolicy, image: &s
     };
     if history.skips(image) {
         Some("it has left the other one before")
-    } else if wanted.digest.is_none() || image == history.declared {
+    } else if wanted.digest.is_none() || state.is_same_build(image, &history.declared) {
         Some("it follows its tag")
     } else {
         has_conditions().then_some("a new one first needs its age, its window or a backup")
@@ -238,10 +240,10 @@ fn find_reason(state: &State, service: &Service, policy: &ImagePolicy, image: &s
 
 /// Returns whether the service had `image` before a user's change whose rollout is still running or paused.
 /// The file may always return to that image.
-fn undoes_failed_change(service: &Service, image: &str) -> bool {
+fn undoes_failed_change(state: &State, service: &Service, image: &str) -> bool {
     let is_open = |rollout: &&Rollout| matches!(rollout.state, RolloutState::Updating | RolloutState::Paused);
     let before =
         service.rollout.as_ref().filter(is_open).and_then(|rollout| service.templates.get(&rollout.from));
     service.image_history.installed.is_none()
-        && before.is_some_and(|template| template.spec.container.image == image)
+        && before.is_some_and(|template| state.is_same_build(&template.spec.container.image, image))
 }

@@ -9,7 +9,7 @@ use crate::{
     access::is_pushed_to_cluster,
     command::Command,
     handlers::derive_events,
-    model::{DataId, DataRecord, DataWriter, ImageParts, PullPolicy, ServiceName, ServiceSpec, StackSpec},
+    model::{DataId, DataRecord, DataWriter, PullPolicy, ServiceName, ServiceSpec, StackSpec},
     state::State,
     update_policy::find_policy,
 };
@@ -37,7 +37,9 @@ pub fn list_data_images(state: &State, spec: &StackSpec) -> BTreeMap<String, Str
         let image = get_image(wanted);
         let mounted = after.list_writable_data(&service, &applied.spec, &[&applied.spec]);
         let earlier = find_earlier_image(state, &service, &mounted, &present_writers, image);
-        if let Some(earlier) = earlier.filter(|earlier| *earlier != image && earlier.contains('@')) {
+        if let Some(earlier) =
+            earlier.filter(|earlier| !state.is_same_build(earlier, image) && earlier.contains('@'))
+        {
             kept.insert(name.clone(), earlier.to_owned());
             kept_by_tag.entry(image).or_insert(earlier);
         }
@@ -46,7 +48,7 @@ pub fn list_data_images(state: &State, spec: &StackSpec) -> BTreeMap<String, Str
         let Some(earlier) = kept_by_tag.get(get_image(wanted)) else { continue };
         // A service that has another image of this tag must not be taken back to an older one.
         let own = find_present_image(state, &ServiceName::new(&spec.name, name));
-        if own.is_none_or(|own| own == *earlier) {
+        if own.is_none_or(|own| state.is_same_build(own, earlier)) {
             kept.entry(name.clone()).or_insert_with(|| (*earlier).to_owned());
         }
     }
@@ -61,7 +63,8 @@ fn find_earlier_image<'a>(
     present_writers: &BTreeMap<DataId, BTreeSet<&'a str>>,
     wanted: &str,
 ) -> Option<&'a str> {
-    let present = state.service_named(name).filter(|present| has_same_tag(get_image(&present.spec), wanted));
+    let present =
+        state.service_named(name).filter(|present| state.is_same_tag(get_image(&present.spec), wanted));
     let own_image = present.map(|present| get_image(&present.spec));
     let mut own_data = present
         .map(|present| state.list_writable_data(name, &present.spec, &[&present.spec]))
@@ -73,14 +76,14 @@ fn find_earlier_image<'a>(
     }
     let written = Vec::from_iter(mounted.keys().filter(|data| state.may_be_written(data)));
     let others = written.iter().filter_map(|data| present_writers.get(*data)).flatten();
-    let of_data = others.copied().find(|other| has_same_tag(other, wanted)).or_else(|| {
+    let of_data = others.copied().find(|other| state.is_same_tag(other, wanted)).or_else(|| {
         // A run may have copied the service's present data there.
         let is_copy = |record: &DataRecord| {
             !own_data.is_empty() && record.list_writers().last().is_some_and(DataWriter::is_run)
         };
         let records = written.iter().filter_map(|data| state.find_data(data));
         let originals = records.filter(|record| !is_copy(record));
-        let writers = originals.filter_map(|record| find_recorded_writer(record, wanted));
+        let writers = originals.filter_map(|record| find_recorded_writer(state, record, wanted));
         // The service may also get a volume that it has stopped writing long ago.
         writers.max_by_key(|writer| writer.task).map(|writer| &*writer.image)
     });
@@ -105,16 +108,10 @@ fn find_present_image<'a>(state: &'a State, service: &ServiceName) -> Option<&'a
 
 /// Returns the last writer of the data with the repository of `wanted`, if it has the same tag. Another tag
 /// is the user's choice.
-fn find_recorded_writer<'a>(record: &'a DataRecord, wanted: &str) -> Option<&'a DataWriter> {
-    let repository = ImageParts::split(wanted).repository;
+fn find_recorded_writer<'a>(state: &State, record: &'a DataRecord, wanted: &str) -> Option<&'a DataWriter> {
     let mut writers = record.list_writers().iter().filter(|writer| !writer.is_run());
-    let last = writers.rfind(|writer| ImageParts::split(&writer.image).repository == repository)?;
-    has_same_tag(&last.image, wanted).then_some(last)
-}
-
-fn has_same_tag(first: &str, second: &str) -> bool {
-    let (first, second) = (ImageParts::split(first), ImageParts::split(second));
-    (first.repository, first.tag) == (second.repository, second.tag)
+    let last = writers.rfind(|writer| state.is_same_repository(&writer.image, wanted))?;
+    state.is_same_tag(&last.image, wanted).then_some(last)
 }
 
 fn get_image(spec: &ServiceSpec) -> &str {

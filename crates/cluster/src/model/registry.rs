@@ -159,6 +159,14 @@ pub fn image_registry(image: &str) -> &str {
     }
 }
 
+/// Returns the name of an image without its registry: `ghcr.io/org/web:1` becomes `org/web:1`, and
+/// `docker.io/library/nginx` becomes `nginx`.
+#[must_use]
+pub fn strip_registry(image: &str) -> &str {
+    let path = explicit_registry(image).and_then(|host| image.get(host.len() + 1..)).unwrap_or(image);
+    if image_registry(image) == DOCKER_HUB { path.strip_prefix("library/").unwrap_or(path) } else { path }
+}
+
 /// Adds the registry `default` to an image name that contains no registry.
 #[must_use]
 pub fn qualify_image_name<'a>(image: &'a str, default: &str) -> Cow<'a, str> {

@@ -2,7 +2,7 @@
 //! them. Also keeps what a rollback has to know about a build.
 
 use crate::{
-    model::{ImageParts, ServiceName, StackSpec},
+    model::{ServiceName, StackSpec},
     state::State,
 };
 
@@ -38,7 +38,7 @@ pub fn keep_base_images(state: &State, spec: &mut StackSpec) {
         let present = state.service_named(&ServiceName::new(&stack.name, name)).map(|service| &service.spec);
         let earlier = stack.list_changes(name).filter_map(|(_, change)| change.before.as_ref());
         let known = present.into_iter().chain(earlier).find(|known| {
-            known.template.container.image == wanted.template.container.image
+            state.is_same_build(&known.template.container.image, &wanted.template.container.image)
                 && !known.rollback_hints.base_image.is_empty()
         });
         if let Some(known) = known {
@@ -58,17 +58,19 @@ pub fn find_rolled_back_build(
 ) -> Option<RolledBackBuild> {
     let stack = state.stack(&name.stack)?;
     let present = &state.service_named(name)?.spec.template.container.image;
-    if present == image {
+    if state.is_same_build(present, image) {
         return None;
     }
     // This is the release in which the service has last left the image.
     let (release, _) = stack.list_changes(&name.service).find(|(_, change)| {
-        change.before.as_ref().is_some_and(|before| before.template.container.image == image)
+        change
+            .before
+            .as_ref()
+            .is_some_and(|before| state.is_same_build(&before.template.container.image, image))
     })?;
     let mut undone = release.undoes.iter().filter_map(|number| stack.release(*number)?.commit.as_ref());
     let is_same_commit = undone.any(|(undone, _)| Some(undone.id.as_str()) == commit);
-    let (old, new) = (ImageParts::split(present), ImageParts::split(image));
-    let is_same_tag = (old.repository, old.tag) == (new.repository, new.tag);
+    let is_same_tag = state.is_same_tag(present, image);
     (release.origin.is_return() && (is_same_tag || is_same_commit)).then(|| RolledBackBuild {
         service: name.clone(),
         release: release.number,

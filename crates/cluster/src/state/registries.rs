@@ -4,7 +4,10 @@
 use super::{State, domain::Domain, history::Content, redaction::redact_blob};
 use crate::{
     event::Event,
-    model::{DOCKER_HUB, Registry, RegistryLogin, StackSpec, qualify_image_name},
+    model::{
+        DOCKER_HUB, ImageParts, Registry, RegistryLogin, StackSpec, image_registry, qualify_image_name,
+        strip_registry,
+    },
 };
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -30,6 +33,36 @@ impl State {
     #[must_use]
     pub fn cache_registry(&self) -> Option<&str> {
         self.registries().find(|registry| registry.cache).map(|registry| &*registry.host)
+    }
+
+    /// Returns whether two images are from one repository. A registry and its mirrors count as one, because a
+    /// registry that replaces a lost one is its mirror, and unchanged files then name the new address.
+    #[must_use]
+    pub fn is_same_repository(&self, first: &str, second: &str) -> bool {
+        let [first_path, second_path] =
+            [first, second].map(|image| ImageParts::split(strip_registry(image)).repository);
+        if first_path != second_path {
+            return false;
+        }
+        let [first_hosts, second_hosts] = [first, second].map(|image| {
+            let host = image_registry(image);
+            let mirrors = self.registry(host).into_iter().flat_map(|registry| &registry.mirrors);
+            BTreeSet::from_iter(mirrors.map(String::as_str).chain([host]))
+        });
+        !first_hosts.is_disjoint(&second_hosts)
+    }
+
+    /// Returns whether two images have one tag of [one repository](Self::is_same_repository).
+    #[must_use]
+    pub fn is_same_tag(&self, first: &str, second: &str) -> bool {
+        ImageParts::split(first).tag == ImageParts::split(second).tag
+            && self.is_same_repository(first, second)
+    }
+
+    /// Returns whether two images have [one tag](Self::is_same_tag), and the same digest or none.
+    #[must_use]
+    pub fn is_same_build(&self, first: &str, second: &str) -> bool {
+        ImageParts::split(first).digest == ImageParts::split(second).digest && self.is_same_tag(first, second)
     }
 
     /// Returns whether the cluster is logged in to any registry.

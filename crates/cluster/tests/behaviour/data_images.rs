@@ -143,3 +143,42 @@ fn an_automatic_update_to_an_image_with_another_volume_waits_for_a_person() {
     assert!(assessment.stage == Stage::Blocked && assessment.message.contains("/other"), "{assessment:?}");
     assert_eq!(assessment.remedy.unwrap().commands[0].to_string(), "wharf update shop/db --image db:1@new");
 }
+
+/// Lets `new.lan` stand in for `old.lan`, as a restore and `wharf registry replace` do.
+pub(crate) fn replace_registry(world: &mut World) {
+    let (host, mirrors) = ("old.lan".to_owned(), Some(vec!["new.lan".to_owned()]));
+    world
+        .request(Command::SetRegistry { host, mirrors, plain_http: None, default: None, cache: None })
+        .unwrap();
+}
+
+#[test]
+fn written_data_keeps_its_image_when_its_registry_is_replaced() {
+    let mut world = start(DataFinding::Written, create_writer("old.lan/db:1@old", "shop_data"));
+    replace_registry(&mut world);
+    for _ in 0..2 {
+        let find = |image: &str| find_kept(&world, "db", create_writer(image, "shop_data"));
+        assert_eq!(find("new.lan/db:1@new").as_deref(), Some("old.lan/db:1@old"));
+        assert_eq!((find("new.lan/db:1@old"), find("other.lan/db:1@new")), (None, None));
+        if world.state.stack("shop").is_some() {
+            world.request(Command::RemoveStack { stack: "shop".to_owned() }).unwrap();
+            world.run_for(60_000);
+        }
+    }
+}
+
+#[test]
+fn a_replaced_registry_undoes_no_automatic_update() {
+    let follow = |image: &str| {
+        let policy = ImagePolicy { follow: "1.x".to_owned(), ..ImagePolicy::default() };
+        modify(create_writer(image, "shop_data"), |spec| spec.image_policy = Some(Box::new(policy)))
+    };
+    let mut world = start(DataFinding::Written, follow("old.lan/db:1.2@new"));
+    replace_registry(&mut world);
+    for name in ["db", "renamed"] {
+        let services = [(name.to_owned(), follow("new.lan/db:1.1@old"))].into();
+        let mut spec = StackSpec { name: "shop".to_owned(), services, ..StackSpec::default() };
+        keep_followed_images(&world.state, &mut spec);
+        assert_eq!(spec.services[name].template.container.image, "old.lan/db:1.2@new", "{name}");
+    }
+}

@@ -314,6 +314,26 @@ fn the_image_of_an_undone_commit_counts_as_rolled_back_whatever_its_tag_is() {
 }
 
 #[test]
+fn a_build_stays_rolled_back_when_its_registry_is_replaced() {
+    let mut world = World::at_newest_level(1);
+    for image in ["old.lan/wiki:2@3", "old.lan/wiki:2@5"] {
+        apply(&mut world, vec![("web", server(image))]);
+    }
+    undo(&mut world, None);
+    crate::data_images::replace_registry(&mut world);
+    let find_kept = |world: &World, image: &str| {
+        find_rolled_back_build(&world.state, &"shop/web".parse().unwrap(), image, None)
+            .map(|build| build.present)
+    };
+    assert_eq!(find_kept(&world, "new.lan/wiki:2@5").as_deref(), Some("old.lan/wiki:2@3"));
+    for image in ["new.lan/wiki:2@3", "new.lan/wiki:2@6", "other.lan/wiki:2@5"] {
+        assert_eq!(find_kept(&world, image), None, "{image}");
+    }
+    apply(&mut world, vec![("web", server("new.lan/wiki:2@3"))]);
+    assert_eq!(find_kept(&world, "new.lan/wiki:2@5").as_deref(), Some("new.lan/wiki:2@3"));
+}
+
+#[test]
 fn a_paused_update_records_whether_an_earlier_version_has_worked() {
     for (first, lacks) in [("failing:1", true), ("web:1", false)] {
         let mut world = World::at_newest_level(1);
