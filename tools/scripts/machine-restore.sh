@@ -75,11 +75,14 @@ test_activation() {
     local command=(wharf machine add "$new_machine" --restore "$@" --original-is-gone --yes)
     succeed "${command[@]}"
     expect "no longer silent"
+    expect "restored is now your current context"
+    succeed wharf context use default
     expect "warning: volume cache_files was not restored"
     WHARF_CONTEXT=restored check "status advises the same for a volume without a backup" status_says "wharf volume use cache_files"
     succeed restored volume use cache_files --node "$new_machine"
     succeed "${command[@]}"
     expect "its services run"
+    succeed wharf context use default
 }
 
 test_restored_reboot() {

@@ -169,11 +169,15 @@ impl Volume {
 }
 
 impl BackupHistory {
+    /// Returns whether backups are paused, or the next attempt after a failure is not due yet.
+    fn has_to_wait(&self, now: Timestamp) -> bool {
+        let failed_recently = |failure: &BackupResult| now.duration_since(failure.at) < RETRY_DELAY;
+        self.paused || (self.attempts > 0 && self.failure.as_ref().is_some_and(failed_recently))
+    }
+
     /// Returns the time of the schedule whose backup has to start now.
     fn find_due_time(&self, schedule: &Schedule, now: Timestamp) -> Option<Timestamp> {
-        let failed_recently = |failure: &BackupResult| now.duration_since(failure.at) < RETRY_DELAY;
-        let waits_for_retry = self.attempts > 0 && self.failure.as_ref().is_some_and(failed_recently);
-        if waits_for_retry || self.paused {
+        if self.has_to_wait(now) {
             return None;
         }
         // The schedule was validated when it was accepted, so parsing is not expected to fail. The result is

@@ -110,6 +110,9 @@ pub async fn add<'a>(
         advise(failure, if has_reconnected { "Nothing else was changed" } else { "Nothing was changed" })
     };
     reject_problems(&check(&additions, members.as_ref())).map_err(refuse)?;
+    if members.is_some() && !args.dry_run {
+        check_right_to_join(open_client()?, &additions).await.map_err(refuse)?;
+    }
     let release = args.from.as_deref().map(Release::new);
     run_all(additions.iter_mut().map(|addition| addition.choose_package(release.as_ref()))).await?;
     if let (Some(from), Some(members)) = (&args.from, &members)
@@ -125,7 +128,9 @@ pub async fn add<'a>(
     let ports = PortPlan::create(&additions, &existing, members.as_ref(), proxy.as_ref()).await;
     reject_problems(&ports.check().await?).map_err(refuse)?;
     print_additions(&additions, new_context.as_deref(), args)?;
-    restore.iter().try_for_each(restore::Restore::print_plan)?;
+    if let Some((restore, first)) = restore.as_ref().zip(additions.first()) {
+        Box::pin(restore.print_plan(first)).await?;
+    }
     let standbys_line = registries::describe_plan(&additions, members.as_ref(), controllers_line.is_some());
     let accounts_line =
         if members.is_some() { account_rules::describe_plan(open_client()?).await } else { None };
@@ -153,6 +158,7 @@ pub async fn add<'a>(
         if let (Some(context), Some(first)) = (&new_context, additions.first()) {
             match &restore {
                 Some(restore) => {
+                    Box::pin(restore.confirm_state(first, args.yes)).await?;
                     restored = Some(Box::pin(restore.start_cluster(first, context, options)).await?);
                 }
                 None => first::create_cluster(first, context).await?,
@@ -190,6 +196,17 @@ pub async fn add<'a>(
         print_line("Docker's containers keep running; to move them to Wharf with their data: wharf adopt")?;
     }
     Ok(())
+}
+
+/// Fails if the cluster would give the caller no token for new nodes, so that no machine is changed in vain.
+async fn check_right_to_join(client: &Client, additions: &[Addition]) -> Result<()> {
+    if additions.iter().all(|addition| addition.machine.facts.find_id(AGENT).is_some()) {
+        return Ok(());
+    }
+    fetch_node_token(client).await.map(drop).map_err(|failure| Failure {
+        message: format!("context {}: {}", client.context, failure.message),
+        ..failure
+    })
 }
 
 /// Prints the lines of the plan that say what happens on each machine.
@@ -296,8 +313,8 @@ impl Addition {
             None if is_installed => None,
             None => {
                 return Err(Failure::usage(format!(
-                    "{}: Wharf is not installed there; build packages with deploy/package, and name their directory or URL with \
-                     --from or WHARF_RELEASE",
+                    "there are no packages to install on {}; name their directory or URL with --from or WHARF_RELEASE; \
+                     deploy/package builds them",
                     shell.name
                 )));
             }

@@ -43,6 +43,17 @@ print_restic_errors() { { restic "${restic_options[@]}" snapshots </dev/null >/d
 # print_stored_file BACKUP PATH: prints a file of a backup in base64.
 print_stored_file() { run_restic dump -- "$1" "$2" | base64 -w 0; }
 
+# list_directory PATH [SFTP_SERVER]: prints the names in a directory of the repository.
+list_directory() {
+    local words
+    if [ -z "${2:-}" ]; then
+        [ ! -e "$1" ] || ls -1 -- "$1"
+        return
+    fi
+    read -ra words <<<"$ssh"
+    printf '@cd "%s"\n@ls -1\n' "$1" | sftp -q -b - "${words[@]:1}" "${2/#ssh:/sftp:}"
+}
+
 # restore_registry BACKUP: gives the registry, which has not started yet, the store in a backup.
 restore_registry() {
     local directory=$data/registry

@@ -113,14 +113,17 @@ pub(crate) fn name_stack_in_remedies(problem: &mut Problem) {
 /// Offers the log of a task. It takes the task's id, because its name would refer to the task that has
 /// replaced it.
 pub(crate) fn offer_log(task: &str) -> Remedy {
-    let text = format!("Read the log of its task with the id {task}:");
+    let text = format!("Read the log of its task, whose id is \"{task}\":");
     let advice = offer(RemedyKind::TaskLog, &text, &["logs", "--tail", "50", task]);
     Remedy { task: task.to_owned(), ..advice }
 }
 
 /// Like [`offer_log`], for a task whose name is known.
 pub(crate) fn offer_task_log(task: &Task) -> Remedy {
-    Remedy { text: format!("Read the log of {}, whose id is {}:", task.name, task.id), ..offer_log(&task.id) }
+    Remedy {
+        text: format!("Read the log of {}, whose id is \"{}\":", task.name, task.id),
+        ..offer_log(&task.id)
+    }
 }
 
 /// Offers the logs of a service or a slot, with the logs of its removed tasks.

@@ -127,11 +127,16 @@ pub fn find_route_errors(route: &Route, traffic: Traffic<'_>, now: Timestamp) ->
         return None;
     }
     let has_full_streak = outcomes.streak.len() >= FAILURE_STREAK;
+    // Other failures may be those of one page. A refusal hits every visitor, so one is enough.
+    let is_closed = !outcomes.streak.is_empty() && is_refused(outcomes);
+    let judgement = if is_still_failing(traffic, now) { judge_counts(counts) } else { None };
     let (severity, mut reason) = if has_full_streak {
         let reason = format!("Its last {FAILURE_STREAK} requests have failed, and none has succeeded since.");
         (Severity::Critical, reason)
-    } else if is_still_failing(traffic, now) {
-        judge_counts(counts)?
+    } else if let Some(judgement) = judgement {
+        judgement
+    } else if is_closed {
+        (Severity::Warning, "Nothing listened at its port for its last request.".to_owned())
     } else {
         return None;
     };
@@ -152,7 +157,7 @@ pub fn find_route_errors(route: &Route, traffic: Traffic<'_>, now: Timestamp) ->
         // Without a healthy task, a restart would only begin the wait for one again.
         remedies.push(offer_restart("If its program hangs:", service));
     }
-    if has_full_streak {
+    if has_full_streak || is_closed {
         if route.asleep || outcomes.last_failure < replaced {
             reason += " These tasks no longer run, but nobody has visited it since.";
         }

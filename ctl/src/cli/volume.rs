@@ -72,6 +72,9 @@ Examples:
         /// Exit when the volume has moved, instead of waiting until its services run again
         #[arg(short, long)]
         detach: bool,
+        /// Accepted for scripts; this command asks for no confirmation
+        #[arg(short, long, hide = true)]
+        yes: bool,
     },
     /// Keep a copy of volumes on their nodes
     ///
@@ -186,6 +189,7 @@ Examples:
   wharf volume restore shop_data --backup latest
   wharf volume restore shop_data --backup latest --node a2
   wharf volume restore --stack shop --snapshot before-upgrade
+  wharf volume create check --node a1
   wharf volume restore check --backup 4f1c9a02 --of shop_data")]
     Restore(RestoreVolume),
     /// Start a volume from one of its copies

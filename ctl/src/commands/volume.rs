@@ -71,7 +71,7 @@ pub(crate) async fn run(client: &Client, command: VolumeCommand, wait_timeout: D
             client.write(request, async |mut api, request| api.create_volume(request).await).await?;
             print_line(&format!("volume {name} created"))
         }
-        VolumeCommand::Move { name, to, detach } => {
+        VolumeCommand::Move { name, to, detach, .. } => {
             moves::move_volume(client, name, to, detach, wait_timeout).await
         }
         VolumeCommand::Dismiss { id } => {

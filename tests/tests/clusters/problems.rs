@@ -190,7 +190,7 @@ fn each_kind_of_problem_is_listed_and_reported_and_ends() {
     cluster.allow_error("this node takes no new tasks");
     let image = import_busybox(&cluster, "1.0");
     let observer = Observer::start(&cluster);
-    let is_well = |text: &String| text == "everything is all right\n";
+    let is_well = |text: &String| text == "everything is all right for now, but backups are missing\n";
     wait_until("the list is complete", 60, || cluster.read_status(""), is_well);
     let watch =
         Process::spawn(cluster.client_command(&["status", "-w"]), Path::new(&cluster.path("watch.log")));

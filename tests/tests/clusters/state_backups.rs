@@ -89,6 +89,9 @@ fn the_repository_and_its_password_bring_the_cluster_back_on_new_machines() {
     assert!(read_hint(&cluster).starts_with("no backup of volume shop_data"));
     cluster.run_line("volume backup shop_data");
     assert_eq!(read_hint(&cluster), "");
+    // Without --yes, a question would fail first.
+    cluster
+        .expect_refusal("volume restore check --backup latest --of shop_data", "wharf volume create check");
     destroy_machines(&mut cluster);
 
     let admin = cluster.path("admin.json");

@@ -211,9 +211,7 @@ impl Survey<'_> {
         }
         let images =
             [(self.get_image(), row.version.as_str()), (new_image.as_str(), row.new_version.as_str())];
-        if describe_major_upgrade(images).is_some() {
-            row.notes.push("the new image is a new major version of a database".to_owned());
-        }
+        row.notes.extend(describe_major_upgrade(images));
         if restriction == Some(Restriction::Pinned) {
             row.file_images.push(new_image.clone());
         }
@@ -226,9 +224,7 @@ impl Survey<'_> {
         for higher in select_higher_tags(tag, successors) {
             let higher = escape_value(higher);
             let image = format!("{repository}:{higher}");
-            if describe_major_upgrade([(self.get_image(), ""), (image.as_str(), "")]).is_some() {
-                row.notes.push(format!("{higher} is a new major version of a database"));
-            }
+            row.notes.extend(describe_major_upgrade([(self.get_image(), ""), (image.as_str(), "")]));
             row.file_images.push(image);
             row.higher_tags.push(higher);
         }

@@ -40,6 +40,12 @@ impl Section<'_> {
         }
     }
 
+    /// Returns the name of the volume whose section is this entry of the directory `volumes`.
+    #[must_use]
+    pub fn read_volume_name(entry: &str) -> String {
+        entry.replace('=', "@")
+    }
+
     /// Returns the location of the section. `base` is the location of the cluster's repository.
     #[must_use]
     pub fn locate(self, base: &str) -> String {
@@ -58,9 +64,16 @@ pub fn locate_repository(state: &State, policy: &BackupPolicy, name: &str) -> Op
     }
 }
 
-/// Returns the time of the schedule for which a backup of the state has to start.
+/// Returns the time for which a backup of the state has to start: one of the schedule, or that of a backup of
+/// a volume which the last backup of the state does not know. A restore would not bring that volume back.
 #[must_use]
 pub fn find_due_state_backup(state: &State, now: Timestamp) -> Option<Timestamp> {
     let repository = state.cluster_repository()?;
-    repository.history.find_due_time(repository.policy.schedule.as_ref()?, now)
+    let history = &repository.history;
+    history.find_due_time(repository.policy.schedule.as_ref()?, now).or_else(|| {
+        let saved = history.last_good.as_ref()?.at;
+        let unknown = state.volumes().filter(|volume| volume.created > saved);
+        let latest = unknown.filter_map(|volume| Some(volume.backups.last_good.as_ref()?.at)).max()?;
+        (latest > history.handled_until && latest <= now && !history.has_to_wait(now)).then_some(latest)
+    })
 }

@@ -133,7 +133,9 @@ impl DataEffect {
             }
             EffectKind::OtherStack { is_in_use: true, .. } => {
                 format!(
-                    "it does not get the data in {target} that its namesake in another stack has in {data}"
+                    "it does not get the data in {target} that its namesake in another stack has in {data}; if that \
+                     is this project under its former name, remove that stack without its volumes, and {} there",
+                    self.advise_mount(state)
                 )
             }
             EffectKind::OtherStack { is_in_use: false, .. } => format!(

@@ -304,7 +304,7 @@ impl<'a> Check<'a> {
         if let Some(writer) = recorded.filter(|_| !has_it_now && holder.is_none())
             && !writer.is_run()
             && own.is_none_or(|own| *get_image(own.spec) != *writer.image)
-            && ImageParts::split(&writer.image).repository == get_repository(restored)
+            && self.state.is_same_repository(&writer.image, &earlier)
             && !restored.rollback_hints.is_built
         {
             let converter = strip_digest(&writer.image).to_owned();

@@ -68,6 +68,34 @@ fn a_backup_of_the_state_is_due_until_it_is_good() {
 }
 
 #[test]
+fn the_state_is_saved_after_a_volume_that_its_last_backup_does_not_know() {
+    let mut world = World::at_newest_level(1);
+    let find_due = |world: &World| find_due_state_backup(&world.state, world.now);
+    let save_volume = |world: &mut World| {
+        world.run_for(1_000);
+        let result =
+            BackupResult { at: world.now, id: Some("id".into()), message: "".into(), warnings: None };
+        let name = "shop_data".to_owned();
+        world.propose(Command::RecordBackup { name, due: None, result, repository: String::new() }).unwrap();
+    };
+    world.request(create_command(&world)).unwrap();
+    let now = world.now;
+    record_state_backup(&mut world, now, Some("first"));
+    world.run_for(1_000);
+    apply(&mut world, Some(BackupPolicy::default())).unwrap();
+    assert_eq!(find_due(&world), None, "the volume has no backup yet");
+    save_volume(&mut world);
+    let due = find_due(&world).unwrap();
+    record_state_backup(&mut world, due, None);
+    assert_eq!(find_due(&world), None, "the next attempt waits");
+    world.run_for(HOUR / 10);
+    assert_eq!(find_due(&world), Some(due));
+    record_state_backup(&mut world, due, Some("second"));
+    save_volume(&mut world);
+    assert_eq!(find_due(&world), None, "the backup of the state knows the volume");
+}
+
+#[test]
 fn a_volume_never_depends_on_a_missing_repository() {
     let mut world = World::at_newest_level(1);
     let refusal = apply(&mut world, Some(BackupPolicy::default())).unwrap_err();

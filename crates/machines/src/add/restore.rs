@@ -28,13 +28,18 @@ use crate::{
         volume_jobs::follow_job,
     },
     options::RestoreOnMachine,
-    output::{print_line, print_sentence, time::format_timestamp},
+    output::{
+        print_line, print_sentence,
+        time::{format_age, format_timestamp},
+    },
+    prompts::confirm,
     proof::prove_node,
     registries::Registries,
 };
 use source::Source;
 use std::{
     collections::{BTreeMap, BTreeSet},
+    sync::OnceLock,
     time::Duration,
 };
 use wharf_cluster::{
@@ -45,8 +50,8 @@ use wharf_cluster::{
 use wharf_proto::{
     kinds::REGISTRIES,
     v1::{
-        Kind, ListRoutesRequest, Node, RegistryMirrors, RemoveNodeRequest, Service, SetRegistryRequest,
-        Volume, VolumeJobRequest, volume_job_request::What,
+        Kind, ListRoutesRequest, Node, RegistryMirrors, RemoveNodeRequest, SavedCopy, Service,
+        SetRegistryRequest, Volume, VolumeJobRequest, volume_job_request::What,
     },
 };
 use wharf_units::CommandLine;
@@ -61,6 +66,10 @@ const RECONNECT_TIME: Duration = Duration::from_secs(30);
 pub(super) struct Restore<'a> {
     args: &'a RestoreOnMachine,
     source: Source,
+    /// Backup of the state, once it is chosen. A repetition that has restored it earlier does not know it.
+    state: OnceLock<SavedCopy>,
+    /// Warnings about volumes with backups that this state does not know, for the end of the output.
+    unknown_volumes: OnceLock<Vec<String>>,
 }
 
 /// Volume whose data has not returned, so that its services wait.
@@ -119,14 +128,52 @@ impl<'a> Restore<'a> {
     /// Reads the password and the secrets. Returns `None` without `--restore`.
     pub(super) fn prepare(args: &'a RestoreOnMachine) -> Result<Option<Self>> {
         let Some(location) = &args.restore else { return Ok(None) };
-        Ok(Some(Restore { args, source: Source::open(location, args)? }))
+        let source = Source::open(location, args)?;
+        Ok(Some(Restore { args, source, state: OnceLock::new(), unknown_volumes: OnceLock::new() }))
     }
 
-    pub(super) fn print_plan(&self) -> Result<()> {
+    /// Chooses the backup of the state, and prints its age, unless that is done. The machine needs restic.
+    async fn choose_state(&self, first: &Addition) -> Result<&SavedCopy> {
+        if let Some(chosen) = self.state.get() {
+            return Ok(chosen);
+        }
+        let chosen = self.source.choose_state(&first.machine.shell, self.args.backup.as_deref()).await?;
+        print_line(&format!(
+            "the backup of the state is from {}, and {} old; stacks, volumes and settings of a later time do not return",
+            format_timestamp(chosen.created),
+            format_age(chosen.created)
+        ))?;
+        Ok(self.state.get_or_init(|| chosen))
+    }
+
+    /// Asks for consent to the age of the state, if the plan could not show it.
+    pub(super) async fn confirm_state(&self, first: &Addition, yes: bool) -> Result<()> {
+        if first.machine.facts.find_id(CONTROLLER).is_some() || self.state.get().is_some() {
+            return Ok(());
+        }
+        self.choose_state(first).await?;
+        let asked = confirm("Restore it?", yes).await;
+        asked.map_err(|failure| Failure {
+            message: "cancelled; Wharf is installed, but nothing was restored".to_owned(),
+            ..failure
+        })
+    }
+
+    pub(super) async fn print_plan(&self, first: &Addition) -> Result<()> {
         print_line(&format!(
             "restore its state, images and volumes from {}, without the nodes that it had",
             self.source.location
         ))?;
+        let facts = &first.machine.facts;
+        if facts.find_id(CONTROLLER).is_none() {
+            if facts.has("missing_tool", "restic") {
+                print_line(
+                    "once restic is installed, it shows the age of the state's backup, and asks again",
+                )?;
+            } else {
+                self.choose_state(first).await?;
+            }
+        }
         print_line(&format!(
             "then: open {}/tcp of the controllers for the addresses of its users and tokens (--allow), which can be everybody",
             first::CONTROLLER_PORT
@@ -162,14 +209,46 @@ impl<'a> Restore<'a> {
         }
         eprintln!("{}: starting the registry and the agent", shell.name);
         shell.call(&["create_cluster", &first.address]).await?;
+        let warnings = self.describe_unknown_volumes(&client, first).await?;
+        self.unknown_volumes.get_or_init(|| warnings);
         Ok(client)
+    }
+
+    /// Returns a warning for each volume that the restored state does not know, and that was saved after it.
+    /// A volume with only earlier backups was deleted.
+    async fn describe_unknown_volumes(&self, client: &Client, first: &Addition) -> Result<Vec<String>> {
+        let shell = &first.machine.shell;
+        let Some(stored) = self.source.list_volumes(shell).await else {
+            eprintln!(
+                "cannot list {}/volumes; if it has a volume that is newer than the state, {}",
+                self.source.location.trim_end_matches('/'),
+                advise_on_unknown_volume("NAME", &client.context)
+            );
+            return Ok(Vec::new());
+        };
+        let known = into_volumes(client.get(&list_request(Kind::Volume)).await?);
+        let since = self.state.get().map_or(0, |state| state.created);
+        let mut warnings = Vec::new();
+        for name in stored {
+            if known.iter().all(|volume| volume.name != name)
+                && let Some(time) = self.source.find_last_backup(shell, &name).await
+                && time > since
+            {
+                warnings.push(clean_message_line(&format!(
+                    "volume {name} has a backup of {}, but the restored state does not know it; {}",
+                    format_timestamp(time),
+                    advise_on_unknown_volume(&name, &client.context)
+                )));
+            }
+        }
+        Ok(warnings)
     }
 
     async fn restore_controller(&self, first: &Addition) -> Result<()> {
         let shell = &first.machine.shell;
-        let chosen = self.source.choose_state(shell, self.args.backup.as_deref()).await?;
+        let chosen = self.choose_state(first).await?;
         let state = self.source.read_state(shell, &chosen.id).await?;
-        match self.source.restore_registry(shell, &chosen).await? {
+        match self.source.restore_registry(shell, chosen).await? {
             Some(images) => {
                 print_line(&format!("restored the images as of {}", format_timestamp(images.created)))?;
             }
@@ -194,10 +273,15 @@ impl<'a> Restore<'a> {
         cluster: &dyn ClusterSteps,
     ) -> Result<()> {
         let context = &client.context;
-        print_line(&format!(
-            "to make the restored cluster your default, run: {}",
-            CommandLine::wharf(["context", "use", context])
-        ))?;
+        if self.args.original_is_gone {
+            Contexts::open()?.update_settings(|settings| settings.current = Some(context.clone()))?;
+            print_line(&format!("{context} is now your current context"))?;
+        } else {
+            print_line(&format!(
+                "to make the restored cluster your default, run: {}",
+                CommandLine::wharf(["context", "use", context])
+            ))?;
+        }
         let missing = match nodes.first() {
             Some(node) => restore_volumes(client, node).await?,
             None => Vec::new(),
@@ -206,13 +290,18 @@ impl<'a> Restore<'a> {
         if self.args.original_is_gone {
             activate(client, /* yes */ true).await?;
         }
+        let unknown = self.unknown_volumes.get().map_or(&[][..], Vec::as_slice);
+        for warning in unknown {
+            eprintln!("warning: {warning}");
+        }
         if !missing.is_empty() {
             return report_missing_volumes(&missing, self.args.original_is_gone);
         }
         let services = client.list::<Service>(&list_request(Kind::Service)).await?;
         let names: Vec<String> =
             services.into_iter().filter(|service| !service.removing).map(|service| service.name).collect();
-        if !names.is_empty() {
+        let has_services = !names.is_empty();
+        if has_services {
             cluster.wait_until_running(client, names).await?;
         }
         print_line(&if lacks_proxy(client).await? {
@@ -221,7 +310,7 @@ impl<'a> Restore<'a> {
                 CommandLine::wharf(["proxy", "show"]).format(Some(&client.context))
             )
         } else {
-            "the cluster is restored, and its services run".to_owned()
+            describe_result(has_services, /* lacks_volumes */ !unknown.is_empty()).to_owned()
         })?;
         if !self.args.original_is_gone {
             print_line(&format!(
@@ -230,6 +319,29 @@ impl<'a> Restore<'a> {
         }
         Ok(())
     }
+}
+
+/// Returns the last line of a restore that has brought back all that its state knows.
+fn describe_result(has_services: bool, lacks_volumes: bool) -> &'static str {
+    match (has_services, lacks_volumes) {
+        (true, false) => "the cluster is restored, and its services run",
+        (true, true) => {
+            "the cluster is restored, and its services run, but it lacks the volumes that are named above"
+        }
+        (false, false) => "the cluster is restored, but its state has no services",
+        (false, true) => {
+            "the cluster is restored, but its state has no services, and lacks the volumes that are named above"
+        }
+    }
+}
+
+/// Returns the way to the data of a volume that the restored state does not know.
+fn advise_on_unknown_volume(name: &str, context: &str) -> String {
+    let create_command =
+        CommandLine::wharf(["volume", "create", name, "--node", "NODE"]).format(Some(context));
+    let restore_command =
+        CommandLine::wharf(["volume", "restore", name, "--backup", "latest"]).format(Some(context));
+    format!("before you apply its stack again, run: {create_command}, and then: {restore_command}")
 }
 
 /// Ends a restore that lacks volumes. A real restore has succeeded if it has brought back all that was saved.
@@ -479,6 +591,13 @@ mod tests {
         let names = groups.iter().map(|group| Vec::from_iter(group.iter().map(|volume| &*volume.name)));
         let names = Vec::from_iter(names.map(|names| names.join(" ")));
         assert_eq!(names, ["posts", "db uploads", "new", "orders"]);
+    }
+
+    #[test]
+    fn the_result_claims_only_what_has_returned() {
+        assert!(!describe_result(false, false).contains("services run"));
+        assert!(describe_result(true, true).contains("lacks the volumes"));
+        assert!(describe_result(false, true).contains("lacks the volumes"));
     }
 
     #[test]

@@ -62,6 +62,20 @@ fn a_quiet_site_is_broken_after_five_failures_however_old_they_are() {
 }
 
 #[test]
+fn one_refused_request_shows_that_nothing_listens() {
+    let refused = |streak| RouteOutcomes { cause: "Connection refused".to_owned(), ..fail(streak, HOUR) };
+    let problem = judge(RouteRequests::default(), &refused(1), 0, false);
+    assert!(problem.severity == "warning" && problem.reason.starts_with("Nothing listened"), "{problem:?}");
+    assert_eq!(list_commands(&problem)[1..], ["wharf get routes -o wide", "curl -I https://shop.test"]);
+    assert_eq!(
+        judge(RouteRequests::default(), &refused(0), 0, false).id,
+        "",
+        "a request has succeeded since"
+    );
+    assert_eq!(judge(RouteRequests::default(), &refused(1), NOW, false).id, "", "its tasks are new");
+}
+
+#[test]
 fn unanswered_requests_count_only_if_they_are_the_majority() {
     let outcomes = RouteOutcomes { is_unanswered: true, ..fail(0, 0) };
     let count =

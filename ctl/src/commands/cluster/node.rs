@@ -20,7 +20,21 @@ use crate::{
 };
 use std::collections::BTreeMap;
 use wharf_cluster::trust::TRUST_LABEL;
-use wharf_proto::v1::{DeclareNodesDownRequest, Kind, ReplaceNodeRequest, SetNodeLabelsRequest};
+use wharf_proto::v1::{
+    DeclareNodesDownRequest, Kind, PlanRebalanceRequest, ReplaceNodeRequest, SetNodeLabelsRequest,
+};
+
+/// Returns how running tasks get to a node that is active again.
+async fn advise_on_return(client: &Client, node: &str) -> String {
+    let plan =
+        client.call(|mut api| async move { api.plan_rebalance(PlanRebalanceRequest::default()).await }).await;
+    if plan.is_ok_and(|plan| plan.moves.is_empty() && plan.staying.is_empty()) {
+        let command = advise_wharf(["volume", "move", "VOLUME", "--to", node]);
+        format!("running tasks stay where they are; to bring one with its volume: {command}")
+    } else {
+        format!("to spread running tasks again: {}", advise_wharf(["rebalance"]))
+    }
+}
 
 /// Runs a subcommand of `wharf node`.
 ///
@@ -39,8 +53,8 @@ pub(crate) async fn run(client: &Client, command: NodeCommand, limit: WaitLimit)
         NodeCommand::Activate { node } => {
             set_availability(client, &node, "active", /* is_paced */ false).await?;
             print_line(&format!(
-                "{node} is active: it gets new tasks; to spread running tasks again: {}",
-                advise_wharf(["rebalance"])
+                "{node} is active: it gets new tasks; {}",
+                advise_on_return(client, &node).await
             ))
         }
         NodeCommand::Drain { node, detach, at_once, live, volumes, dry_run, yes } => {

@@ -135,7 +135,10 @@ async fn move_with_memory(client: &Client, moves: &[RebalanceMove]) -> Result<us
 fn describe_plan(plan: &RebalancePlan) -> String {
     let mut parts = Vec::new();
     if plan.moves.is_empty() {
-        parts.push("no move would improve the balance".to_owned());
+        parts.push(format!(
+            "no move would improve the balance\na task with a volume stays on that volume's node; to move both: {}",
+            advise_wharf(["volume", "move", "VOLUME", "--to", "NODE"])
+        ));
     } else {
         let mut moves = Table::new(&["TASK", "FROM", "TO", "REASON"]);
         for step in &plan.moves {

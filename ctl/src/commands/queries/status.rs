@@ -222,6 +222,9 @@ fn summarize(list: &Problems, start: &str) -> String {
         0 if list.incomplete.is_empty() && list.notices.iter().any(|notice| notice.kind == PAUSE_NOTICE) => {
             (Ink::Yellow, "nothing has failed, but tasks are paused".to_owned())
         }
+        0 if list.incomplete.is_empty() && !list.without_backup.is_empty() => {
+            (Ink::Yellow, "everything is all right for now, but backups are missing".to_owned())
+        }
         0 if list.incomplete.is_empty() => (Ink::Green, "everything is all right".to_owned()),
         0 => (worst, "no problem is known".to_owned()),
         1 => (worst, "1 problem needs attention".to_owned()),

@@ -8,7 +8,7 @@ use crate::{
     registries::Registries,
     steps::stacks::{
         directories, image_names, pin,
-        plan::{add_choices, print_plan},
+        plan::{add_choices, mention_unbuilt_code, print_plan},
         pulled_images,
     },
 };
@@ -49,7 +49,9 @@ pub(crate) async fn plan<'a>(open_client: impl Fn() -> Result<&'a Client>, args:
         directories::plan_in_place(client, &spec, &intent, args.show_values).await?;
     plan.notes.extend(notes);
     match args.output {
-        Format::Table | Format::Wide => print_plan(&spec.name, &plan),
+        Format::Table | Format::Wide => {
+            print_plan(&spec.name, &plan).map(|()| mention_unbuilt_code(&plan, &project))
+        }
         Format::Json | Format::Yaml => output::print_value(&plan, args.output),
         Format::Name => plan.changes.iter().try_for_each(|change| output::print_name(&change.service)),
     }

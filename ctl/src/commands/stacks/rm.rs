@@ -158,6 +158,14 @@ async fn sort_volumes(client: &Client, stack: &str, deletes_data: bool) -> Resul
     if deletes_data {
         // What replicas have left after an earlier removal belongs to no stack.
         let all = into_volumes(client.get(&list_request(Kind::Volume)).await?);
+        // A renamed project declares the volumes of its former name, which still belong to that stack.
+        let foreign = all.iter().filter(|volume| {
+            volume.stack != stack
+                && find_spec(&volume.name).is_some_and(|spec| !spec.external)
+                && volume.used_by.iter().all(is_own)
+                && !sorted.deleted.contains(&volume.name)
+        });
+        sorted.kept.extend(foreign.map(|volume| volume.name.clone()));
         let left = all.into_iter().filter(|volume| {
             is_own(&volume.left_by) && volume.used_by.is_empty() && find_spec(&volume.name).is_none()
         });

@@ -147,6 +147,12 @@ pub(super) async fn restore(client: &Client, args: RestoreVolume, wait_timeout: 
     let is_whole_stack = args.volumes.stack.is_some();
     let mut request = create_request(client, args.volumes, args.repository, what).await?;
     let volumes = into_volumes(client.get(&list_request(Kind::Volume)).await?);
+    // Nobody should agree to a restore that cannot begin. The controller says why, and how to go on.
+    if let Some(unknown) =
+        request.names.iter().find(|name| volumes.iter().all(|volume| volume.name != **name))
+    {
+        read_snapshots(client, unknown).await?;
+    }
     if is_whole_stack && let Some(What::RestoreSnapshot(snapshot)) = &request.what {
         request.names = omit_later_directories(client, &volumes, &request.names, snapshot).await?;
     }

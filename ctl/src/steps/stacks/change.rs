@@ -246,7 +246,11 @@ impl<'a> Change<'a> {
                 "restart".clone_into(&mut change.action);
             }
         }
-        plan::print_plan(&self.stack.spec.name, &shown)
+        plan::print_plan(&self.stack.spec.name, &shown)?;
+        if !self.args.build {
+            plan::mention_unbuilt_code(&shown, &self.stack.project);
+        }
+        Ok(())
     }
 
     /// Returns the services of the change that its plan leaves as they are.

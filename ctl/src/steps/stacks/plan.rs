@@ -6,8 +6,10 @@ use crate::{
     output::{self, Style},
 };
 use std::io::{IsTerminal, Write as _, stderr, stdout};
+use wharf_compose::Project;
 use wharf_proto::{
     plan_text::format_plan,
+    plans::has_changes,
     v1::{PlanIntent, PlanStackResponse, PlannedNote},
 };
 use wharf_units::text::clean_message_line;
@@ -57,6 +59,16 @@ pub(crate) fn print_warnings(notes: &[PlannedNote]) {
 /// If standard output cannot be written.
 pub fn print_plan(stack: &str, plan: &PlanStackResponse) -> Result<()> {
     Ok(stdout().lock().write_all(format_plan(&Style::detect(), stack, plan).as_bytes())?)
+}
+
+/// Tells why an edit of the code has no effect, if a plan has no changes, and its project builds images.
+pub(crate) fn mention_unbuilt_code(plan: &PlanStackResponse, project: &Project) {
+    let is_held = plan.amendments.as_ref().is_some_and(|amendments| !amendments.images.is_empty());
+    let built = project.services.values().filter(|service| service.build.is_some() && !service.always_builds);
+    let names = Vec::from_iter(built.map(|service| service.name.as_str())).join(", ");
+    if !has_changes(plan) && !is_held && !names.is_empty() {
+        eprintln!("Nothing was built. If you have edited the code of {names}, apply with --build.");
+    }
 }
 
 /// Prints a plan to standard error, for a command whose standard output is that of a program.

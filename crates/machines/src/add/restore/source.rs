@@ -91,6 +91,20 @@ impl Source {
         Ok(Some(chosen.clone()))
     }
 
+    /// Returns the names of the volumes that have a section, or `None` if they cannot be listed, as in S3.
+    pub(super) async fn list_volumes(&self, shell: &Shell) -> Option<Vec<String>> {
+        let section = Section::Volume("");
+        let location = section.locate(&self.location);
+        let function = ["list_directory", find_path(&location)?, &self.server];
+        let output = self.call(shell, section, &function).await.ok()?;
+        Some(output.lines().map(Section::read_volume_name).collect())
+    }
+
+    /// Returns the time of a volume's newest backup, if it has one that can be read.
+    pub(super) async fn find_last_backup(&self, shell: &Shell, volume: &str) -> Option<u64> {
+        Some(self.list(shell, Section::Volume(volume), volume).await.ok()?.last()?.created)
+    }
+
     async fn list(&self, shell: &Shell, section: Section<'_>, tag: &str) -> Result<Vec<SavedCopy>> {
         let output = self.call(shell, section, &["run_restic", "snapshots", "--json", "--tag", tag]).await?;
         parse_backups(output.as_bytes())
@@ -107,6 +121,16 @@ impl Source {
     }
 }
 
+/// Returns the path in the location of a directory, on this machine or on an SFTP server.
+fn find_path(location: &str) -> Option<&str> {
+    let Some(address) = location.strip_prefix("sftp:") else {
+        return location.starts_with('/').then_some(location);
+    };
+    let parts =
+        address.strip_prefix("//").map_or_else(|| address.split_once(':'), |rest| rest.split_once('/'));
+    parts.map(|(_, path)| path)
+}
+
 /// Returns the first backup of the registry that the same cluster has made since `state`, which has all its
 /// images. Without one, the newest is the best. `backups` are sorted, the oldest first.
 fn choose_images<'a>(backups: &'a [SavedCopy], state: &SavedCopy) -> Option<&'a SavedCopy> {
@@ -118,6 +142,14 @@ fn choose_images<'a>(backups: &'a [SavedCopy], state: &SavedCopy) -> Option<&'a 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_directories_have_a_path() {
+        for location in ["/srv/b", "sftp:ann@box:/srv/b", "sftp://ann@box:23//srv/b"] {
+            assert_eq!(find_path(location), Some("/srv/b"));
+        }
+        assert_eq!(find_path("s3:https://s3.test/b"), None);
+    }
 
     #[test]
     fn the_images_are_those_of_the_state() {
