@@ -24,6 +24,7 @@ mod activity;
 mod adoptions;
 mod affinities;
 pub(crate) mod audit;
+mod auto_traits;
 mod balance;
 mod certificates;
 mod cluster;
