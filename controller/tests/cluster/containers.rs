@@ -150,6 +150,38 @@ async fn an_agent_only_reads_and_changes_what_concerns_its_node() {
     let own = CreateContainerRequest { node: "two".to_owned(), ..request("own") };
     let created = node.create_container(own).await.unwrap().into_inner();
     assert_eq!(created.task.unwrap().node, "one");
+    check_reads(&mut node).await;
+
+    let remove = |service: &str| RemoveServiceRequest {
+        request_id: new_request_id(),
+        service: service.to_owned(),
+        volumes: false,
+    };
+    apply(&mut admin, create_web_stack(2)).await.unwrap();
+    // Two tasks of the stack, and the containers `own` and `other`.
+    wait_for_running(&admin, 4).await;
+    for service in [other.name.as_str(), other.id.as_str(), "shop/web"] {
+        let error = node.remove_service(remove(service)).await.unwrap_err();
+        assert_eq!(error.code(), Code::PermissionDenied, "{service}: {error}");
+    }
+    let removal = remove("run/own@one");
+    node.remove_service(removal.clone()).await.unwrap();
+    node.remove_service(removal).await.expect("a retry has the same result");
+
+    check_cluster_wide_requests(&mut node).await;
+
+    check_volumes(&mut admin, &mut node).await;
+
+    let list = admin.clone().get(request_kind(Kind::Node)).await;
+    assert!(list.is_ok(), "clients of the cluster are not limited");
+    let error = NodeApiClient::new(connect(&cluster.address(0), &admin_cell(&cluster)).await.unwrap())
+        .get(request_kind(Kind::Node))
+        .await
+        .unwrap_err();
+    assert_eq!(error.code(), Code::PermissionDenied, "only agents may call this service");
+}
+
+async fn check_reads(node: &mut NodeApiClient<Channel>) {
     let names = |objects: Vec<wharf_proto::v1::Object>| -> Vec<String> {
         let name = |object: wharf_proto::v1::Object| match object.object {
             Some(object::Object::Service(service)) => service.name,
@@ -182,23 +214,9 @@ async fn an_agent_only_reads_and_changes_what_concerns_its_node() {
             "{kind:?}"
         );
     }
+}
 
-    let remove = |service: &str| RemoveServiceRequest {
-        request_id: new_request_id(),
-        service: service.to_owned(),
-        volumes: false,
-    };
-    apply(&mut admin, create_web_stack(2)).await.unwrap();
-    // Two tasks of the stack, and the containers `own` and `other`.
-    wait_for_running(&admin, 4).await;
-    for service in [other.name.as_str(), other.id.as_str(), "shop/web"] {
-        let error = node.remove_service(remove(service)).await.unwrap_err();
-        assert_eq!(error.code(), Code::PermissionDenied, "{service}: {error}");
-    }
-    let removal = remove("run/own@one");
-    node.remove_service(removal.clone()).await.unwrap();
-    node.remove_service(removal).await.expect("a retry has the same result");
-
+async fn check_cluster_wide_requests(node: &mut NodeApiClient<Channel>) {
     // Secrets, ports that every node publishes, and overlay networks concern the whole cluster.
     let with = |change: fn(&mut ContainerSpec)| {
         let mut request = request("bad");
@@ -221,7 +239,9 @@ async fn an_agent_only_reads_and_changes_what_concerns_its_node() {
         spec: Some(NetworkSpec::default()),
     };
     assert_eq!(node.create_network(overlay).await.unwrap_err().code(), Code::PermissionDenied);
+}
 
+async fn check_volumes(admin: &mut Client, node: &mut NodeApiClient<Channel>) {
     let volume = |node: &str| CreateVolumeRequest {
         request_id: new_request_id(),
         name: format!("data-{node}"),
@@ -238,14 +258,6 @@ async fn an_agent_only_reads_and_changes_what_concerns_its_node() {
     assert_eq!(error.code(), Code::PermissionDenied, "{error}");
     node.create_volume(volume("one")).await.unwrap();
     node.remove_volume(remove("data-one")).await.unwrap();
-
-    let list = admin.clone().get(request_kind(Kind::Node)).await;
-    assert!(list.is_ok(), "clients of the cluster are not limited");
-    let error = NodeApiClient::new(connect(&cluster.address(0), &admin_cell(&cluster)).await.unwrap())
-        .get(request_kind(Kind::Node))
-        .await
-        .unwrap_err();
-    assert_eq!(error.code(), Code::PermissionDenied, "only agents may call this service");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -6,7 +6,7 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
-use std::{fs, os::unix::fs::PermissionsExt};
+use std::{fs, os::unix::fs::PermissionsExt, path::Path};
 use wharf_tests::{Cluster, Options, import_busybox, is_running, stack, wait_for, wait_until};
 
 /// Returns the parent of a process.
@@ -44,12 +44,7 @@ fn containers_survive_their_agent() {
     let shim = find_parent(hung.pid.expect("a running task has a process"));
     kill(shim, Signal::SIGSTOP).expect("stop the shim");
     cluster.start_agent(0);
-    wait_until(
-        "the agent is back",
-        30,
-        || cluster.nodes(),
-        |nodes| nodes.iter().all(|node| node.state == "ready"),
-    );
+    cluster.wait_until_nodes_are_ready();
     let after = cluster.wait_for_running("idle/sleeper", 6, 30);
     let list = |tasks: &[wharf_tests::TaskView]| -> Vec<(String, Option<u32>)> {
         tasks.iter().map(|task| (task.id.clone(), task.pid)).collect()
@@ -82,12 +77,17 @@ fn containers_survive_their_agent() {
     );
     cluster.wait_for_running("idle/sleeper", 6, 30);
 
+    stop_agent(&mut cluster, &state);
+}
+
+/// `state` is the file that `systemctl` prints.
+fn stop_agent(cluster: &mut Cluster, state: &Path) {
     // An agent that is stopped leaves its containers running, unless the machine shuts down.
     let pids_on_a1 = |tasks: Vec<wharf_tests::TaskView>| -> Vec<u32> {
         tasks.into_iter().filter(|task| task.node == "a1").filter_map(|task| task.pid).collect()
     };
     for (system_state, keeps_containers) in [("running", true), ("stopping", false)] {
-        fs::write(&state, format!("{system_state}\n")).expect("write a file");
+        fs::write(state, format!("{system_state}\n")).expect("write a file");
         let tasks = cluster.wait_for_running("idle/sleeper", 6, 60);
         let task = tasks.iter().find(|task| task.node == "a1").expect("a1 runs a task").name.clone();
         wait_for("the agent to be back", 30, || {
@@ -103,13 +103,9 @@ fn containers_survive_their_agent() {
         if keeps_containers {
             cluster.kill_agent(0);
             assert!(pids.iter().copied().all(is_running));
-            let sessions = |cluster: &Cluster| {
-                cluster.read_log("a1").matches("connected to the leading controller").count()
-            };
-            let before = sessions(&cluster);
             cluster.start_agent(0);
             // An agent that is stopped before it has a session would not stop its containers.
-            wait_for("a new session of the agent", 30, || (sessions(&cluster) > before).then_some(()));
+            cluster.wait_until_nodes_are_ready();
         } else {
             wait_until(
                 "other nodes run all tasks",

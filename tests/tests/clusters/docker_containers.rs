@@ -30,15 +30,7 @@ fn a_container_is_created_used_and_removed() {
     assert!(docker.run_ok(&["version", "--format", "{{.Server.Version}}"]).starts_with("28."));
     assert_eq!(docker.run_ok(&["info", "--format", "{{.Name}} {{.OSType}}"]), "a1 linux");
 
-    // The image is pulled, because the node does not have it yet.
-    assert_eq!(docker.run_ok(&["run", "--rm", &image, "echo", "hello"]), "hello");
-    // Docker's exit codes are 127 for a missing program, 126 for a file that is no program, and 125 if the
-    // container cannot be created or started.
-    let exit_code = |args: &[&str]| docker.run_err(&[&["run", "--rm", &image], args].concat()).0;
-    assert_eq!(exit_code(&["sh", "-c", "exit 7"]), 7);
-    assert_eq!(exit_code(&["no-such-program"]), 127);
-    assert_eq!(exit_code(&["/etc/passwd"]), 126);
-    assert_eq!(docker.run_ok(&["ps", "-aq"]), "", "--rm removes containers also after a failure");
+    check_exit_codes(&docker, &image);
 
     let server = ["httpd", "-f", "-p", "80", "-h", "/etc"];
     let options =
@@ -58,6 +50,49 @@ fn a_container_is_created_used_and_removed() {
         |page| page == "1\n",
     );
 
+    check_processes(&docker, &id);
+
+    let address = docker.run_ok(&["inspect", "-f", "{{.NetworkSettings.IPAddress}}", "web"]);
+    let members = "{{range .Containers}}{{.IPv4Address}} {{end}}";
+    let members = docker.run_ok(&["network", "inspect", "-f", members, "bridge"]);
+    assert!(members.contains(&format!("{address}/")), "{address} in {members}");
+
+    copy_files_and_restart(&cluster, &docker);
+    wait_until(
+        "the port responds again",
+        10,
+        || fetch("http://127.0.0.1:8080/version"),
+        |page| page == "1\n",
+    );
+
+    docker.run_ok(&["rename", "web", "site"]);
+    let format = "{{.Id}} {{.Name}} {{.State.Status}} {{.Config.Labels.tier}} {{(index .HostConfig.PortBindings \"80/tcp\" 0).HostPort}}";
+    assert_eq!(docker.run_ok(&["inspect", "-f", format, &id[..8]]), format!("{id} /site running front 8080"));
+    // `wharf` shows the same container.
+    assert!(cluster.run_ok(&["get", "tasks"]).contains("run/site"));
+    docker.run_ok(&["pause", "site"]);
+    assert!(status(&docker, "site").ends_with("(Paused)"));
+    docker.run_ok(&["unpause", "site"]);
+
+    check_refusals(&docker, &image);
+    docker.run_ok(&["rm", "-f", "site"]);
+    assert_eq!(docker.run_ok(&["ps", "-aq"]), "");
+    assert!(docker.run_err(&["inspect", "site"]).1.contains("No such object: site"));
+}
+
+fn check_exit_codes(docker: &Docker, image: &str) {
+    // The image is pulled, because the node does not have it yet.
+    assert_eq!(docker.run_ok(&["run", "--rm", image, "echo", "hello"]), "hello");
+    // Docker's exit codes are 127 for a missing program, 126 for a file that is no program, and 125 if the
+    // container cannot be created or started.
+    let exit_code = |args: &[&str]| docker.run_err(&[&["run", "--rm", image], args].concat()).0;
+    assert_eq!(exit_code(&["sh", "-c", "exit 7"]), 7);
+    assert_eq!(exit_code(&["no-such-program"]), 127);
+    assert_eq!(exit_code(&["/etc/passwd"]), 126);
+    assert_eq!(docker.run_ok(&["ps", "-aq"]), "", "--rm removes containers also after a failure");
+}
+
+fn check_processes(docker: &Docker, id: &str) {
     assert_eq!(
         docker.run_ok(&["exec", "web", "sh", "-c", "echo $COLOUR $(hostname)"]),
         format!("red {}", &id[..12])
@@ -81,18 +116,15 @@ fn a_container_is_created_used_and_removed() {
     assert!(docker.run_ok(&["top", "web"]).contains("httpd -f -p 80"));
     let usage = docker.run_ok(&["stats", "--no-stream", "--format", "{{.Name}} {{.PIDs}}", "web"]);
     assert_eq!(usage, "web 1");
+}
 
-    let address = docker.run_ok(&["inspect", "-f", "{{.NetworkSettings.IPAddress}}", "web"]);
-    let members = "{{range .Containers}}{{.IPv4Address}} {{end}}";
-    let members = docker.run_ok(&["network", "inspect", "-f", members, "bridge"]);
-    assert!(members.contains(&format!("{address}/")), "{address} in {members}");
-
+fn copy_files_and_restart(cluster: &Cluster, docker: &Docker) {
     // Files can be copied while the container runs and after it has stopped, and survive a restart.
     let file = cluster.write_file("note", "written outside\n");
     docker.run_ok(&["cp", &file, "web:/tmp/note"]);
     assert_eq!(docker.run_ok(&["exec", "web", "cat", "/tmp/note"]), "written outside");
     docker.run_ok(&["stop", "-t", "1", "web"]);
-    assert!(status(&docker, "web").starts_with("Exited ("), "{}", status(&docker, "web"));
+    assert!(status(docker, "web").starts_with("Exited ("), "{}", status(docker, "web"));
     let copy = cluster.path("copy");
     docker.run_ok(&["cp", "web:/tmp/note", &copy]);
     assert_eq!(fs::read_to_string(&copy).expect("the file was copied"), "written outside\n");
@@ -107,35 +139,20 @@ fn a_container_is_created_used_and_removed() {
     assert!(docker.run_err(&["exec", "web", "true"]).1.contains("is not running"));
     docker.run_ok(&["start", "web"]);
     assert_eq!(docker.run_ok(&["exec", "web", "cat", "/tmp/note"]), "written outside");
-    wait_until(
-        "the port responds again",
-        10,
-        || fetch("http://127.0.0.1:8080/version"),
-        |page| page == "1\n",
-    );
+}
 
-    docker.run_ok(&["rename", "web", "site"]);
-    let format = "{{.Id}} {{.Name}} {{.State.Status}} {{.Config.Labels.tier}} {{(index .HostConfig.PortBindings \"80/tcp\" 0).HostPort}}";
-    assert_eq!(docker.run_ok(&["inspect", "-f", format, &id[..8]]), format!("{id} /site running front 8080"));
-    // `wharf` shows the same container.
-    assert!(cluster.run_ok(&["get", "tasks"]).contains("run/site"));
-    docker.run_ok(&["pause", "site"]);
-    assert!(status(&docker, "site").ends_with("(Paused)"));
-    docker.run_ok(&["unpause", "site"]);
-
+/// The container `site` runs, and has the port 8080.
+fn check_refusals(docker: &Docker, image: &str) {
     // A port can be used once.
-    let (code, error) = docker.run_err(&["run", "--name", "second", "-p", "8080:80", &image, "true"]);
+    let (code, error) = docker.run_err(&["run", "--name", "second", "-p", "8080:80", image, "true"]);
     assert!(code == 125 && error.contains("port is already allocated"), "{code} {error}");
     docker.run_ok(&["rm", "second"]);
     // A missing directory is reported before the container is created.
-    let mount = ["run", "--mount", "type=bind,src=/missing,dst=/data", &image, "true"];
+    let mount = ["run", "--mount", "type=bind,src=/missing,dst=/data", image, "true"];
     let (code, error) = docker.run_err(&mount);
     assert!(code == 125 && error.contains("bind source path does not exist: /missing"), "{code} {error}");
-    assert!(docker.run_err(&["run", "--name", "site", &image, "true"]).1.contains("already in use"));
+    assert!(docker.run_err(&["run", "--name", "site", image, "true"]).1.contains("already in use"));
     assert!(docker.run_err(&["rm", "site"]).1.contains("container is running"));
-    docker.run_ok(&["rm", "-f", "site"]);
-    assert_eq!(docker.run_ok(&["ps", "-aq"]), "");
-    assert!(docker.run_err(&["inspect", "site"]).1.contains("No such object: site"));
 }
 
 /// Prints whether the log arrives, and whether it comes late enough for docker-py, which drops what follows

@@ -185,25 +185,7 @@ fn a_push_to_gitea_is_deployed_with_its_secrets_and_gets_a_status() {
     });
     gitea.call("repos/ann/shop/hooks", Some(&hook));
 
-    // The controllers' own port takes webhooks, too. A follower passes them on.
-    let call = |url: &str, authority: &str, secret: &str| {
-        let mut curl = cluster.client_host().command("curl");
-        let node = format!("console.test::{}:", cluster.agent_host(0).address);
-        curl.args(["-s", "--noproxy", "*", "--connect-to", &node, "--cacert", authority, "-o", "/dev/null"]);
-        let header = format!("X-Gitlab-Token: {secret}");
-        let output = curl.args(["-w", "%{http_code}", "-d", "{}", "-H", &header, url]).output().unwrap();
-        String::from_utf8_lossy(&output.stdout).into_owned()
-    };
-    let port = format!(
-        "https://{}/hooks",
-        cluster.controller_addresses()[1 - cluster.leader()].replace(":7400", ":7480")
-    );
-    let own = cluster.path("c1/identity/ca.pem");
-    assert_eq!(call(&format!("{port}/shop"), &own, secret), "202");
-    assert_eq!(call(&format!("{port}/shop"), &own, "wrong"), "401");
-    assert_eq!(call(&format!("{port}/blog"), &own, secret), "401");
-    let authority = cluster.write_file("authority.pem", &authority);
-    wait_until("the proxy takes webhooks", 90, || call(url, &authority, secret), |status| status == "202");
+    check_webhook_ports(&cluster, url, &authority, secret);
 
     let old = cluster.wait_for_running("shop/web", 1, 60).remove(0).id;
     let second = commit("xyzzy-2", &recipient);
@@ -230,4 +212,27 @@ fn a_push_to_gitea_is_deployed_with_its_secrets_and_gets_a_status() {
     gitea.wait_for_status(&cluster, &third, "shop-preview-try-a", "success");
     assert_eq!(read_password("shop-preview-try-a"), "xyzzy-3\n");
     check_disks(&cluster);
+}
+
+/// `url` is the webhook at the proxy, whose certificate is from `authority`.
+fn check_webhook_ports(cluster: &Cluster, url: &str, authority: &str, secret: &str) {
+    // The controllers' own port takes webhooks, too. A follower passes them on.
+    let call = |url: &str, authority: &str, secret: &str| {
+        let mut curl = cluster.client_host().command("curl");
+        let node = format!("console.test::{}:", cluster.agent_host(0).address);
+        curl.args(["-s", "--noproxy", "*", "--connect-to", &node, "--cacert", authority, "-o", "/dev/null"]);
+        let header = format!("X-Gitlab-Token: {secret}");
+        let output = curl.args(["-w", "%{http_code}", "-d", "{}", "-H", &header, url]).output().unwrap();
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    };
+    let port = format!(
+        "https://{}/hooks",
+        cluster.controller_addresses()[1 - cluster.leader()].replace(":7400", ":7480")
+    );
+    let own = cluster.path("c1/identity/ca.pem");
+    assert_eq!(call(&format!("{port}/shop"), &own, secret), "202");
+    assert_eq!(call(&format!("{port}/shop"), &own, "wrong"), "401");
+    assert_eq!(call(&format!("{port}/blog"), &own, secret), "401");
+    let authority = cluster.write_file("authority.pem", authority);
+    wait_until("the proxy takes webhooks", 90, || call(url, &authority, secret), |status| status == "202");
 }

@@ -105,16 +105,12 @@ fn no_request_fails_without_agents_and_controllers() {
             (load.counts().succeeded.load(Ordering::Relaxed) >= target).then_some(())
         });
     };
-    let wait_until_ready = |cluster: &Cluster| {
-        let are_ready = |nodes: &Vec<wharf_tests::NodeView>| nodes.iter().all(|node| node.state == "ready");
-        wait_until("every node is ready", 60, || cluster.nodes(), are_ready);
-    };
     for index in 0..3 {
         cluster.kill_agent(index);
         wait_for_requests("responses without an agent");
         let start = Instant::now();
         cluster.start_agent(index);
-        wait_until_ready(&cluster);
+        cluster.wait_until_nodes_are_ready();
         print_duration("agent ready after", start);
         wait_for_requests("responses with the new agent");
     }
@@ -124,7 +120,7 @@ fn no_request_fails_without_agents_and_controllers() {
     (0..3).for_each(|index| cluster.start_controller(index));
     wait_for("a leader", 60, || cluster.find_leader("20s"));
     print_duration("leader elected after", start);
-    wait_until_ready(&cluster);
+    cluster.wait_until_nodes_are_ready();
     wait_for_requests("responses with the new controllers");
     let (answered, failed) = load.stop();
     println!("{answered} requests answered, {failed} failed");

@@ -268,12 +268,7 @@ fn a_running_task_can_be_connected_and_disconnected() {
         assert!(response.contains(&db), "{server:?}: {response}");
     }
     cluster.start_agent(index);
-    wait_until(
-        "the node is back",
-        30,
-        || cluster.nodes(),
-        |nodes| nodes.iter().all(|node| node.state == "ready"),
-    );
+    cluster.wait_until_nodes_are_ready();
     assert!(wait_for("a response", 10, || cluster.fetch_from_task("shop/web.1", &db)).starts_with("db-"));
 
     cluster.run_ok(&["network", "disconnect", "shop_back", "shop/web.1"]);

@@ -147,46 +147,10 @@ fn messages_arrive_once_although_the_leader_and_the_target_fail() {
     let servers = Servers::start(&cluster);
     // The nodes use the disk of this machine, which may really be filling up.
     cluster.run_line("notify silence disk-filling");
-    cluster.run_ok(&["notify", "add", "ops", &ntfy.url("ops")]);
-    assert_eq!(ntfy.messages("ops")[0].title, "Test message from Wharf");
-    let hint = "no TLS at this port; check the port, or ask for plain HTTP in the URL: ?scheme=http";
-    expect_failure(&cluster, &ntfy.url("ops").replace("/ops?scheme=http", ":80/ops"), hint);
-    let (_, error) = cluster.run_err(&["notify", "add", &ntfy.url(PASSWORD), "ops"]);
-    assert!(error.contains("looks like a URL") && !error.contains(PASSWORD), "{error}");
-    add_mail_targets(&cluster, &servers);
-    for name in ["busy", "picky", "paused"] {
-        let url = create_webhook_url(SERVER, &format!("/{name}"));
-        cluster.run_line(&format!("notify add {name} {url} --deployments --stack shop"));
-    }
-    expect_failure(&cluster, &format!("http://{SERVER}:81/{PASSWORD} --every 5s"), "cannot reach the server");
-    expect_failure(&cluster, &format!("http://{SERVER}/{PASSWORD} --every 1m"), "no such check");
-    // The user has left the second room.
-    let rooms = format!("matrix://wharf:{PASSWORD}@{SERVER}/?rooms=!ops,!left&disabletls=yes");
-    cluster.run_line(&format!("notify add rooms {rooms} --deployments --stack shop --no-test"));
-    cluster.run_line("notify silence target-failing");
-    cluster.run_line(&format!("notify add alive http://{SERVER}/alive --every 5s"));
+    add_targets(&cluster, &ntfy, &servers);
     check_permits(&cluster, &servers);
 
-    // One webhook asks for a pause, and the other refuses the content of the message.
-    let service = format!(
-        "{{image: {}, command: [sleep, 1h], stop_signal: SIGKILL, deploy: {{placement: {{constraints: [node.hostname == a2]}}}}}}",
-        import_busybox(&cluster, "1")
-    );
-    cluster.apply(&format!("name: shop\nservices:\n  web: {service}\n  db: {service}\n"));
-    let attempts = servers.wait_for("/busy", 3);
-    assert_eq!(
-        (&attempts[2]["title"], &attempts[2]["id"]),
-        (&Value::from("Deployed: stack shop"), &attempts[1]["id"])
-    );
-    assert!(
-        attempts[2]["time"].as_f64().unwrap() - attempts[1]["time"].as_f64().unwrap() >= 4.0,
-        "{attempts:?}"
-    );
-    assert_eq!(servers.wait_for("/picky", 3)[2]["title"], "Message from Wharf (deployment)");
-    // A successful test ends a long delay.
-    wait_until("the message waits", 60, || read_target(&cluster, "paused"), |target| target["failure"] != "");
-    cluster.run_line("notify test paused");
-    assert_eq!(servers.wait_for("/paused", 4)[3]["title"], "Deployed: stack shop");
+    check_retries(&cluster, &servers);
 
     let lost = Instant::now();
     cluster.cut_power(1);
@@ -246,6 +210,54 @@ fn messages_arrive_once_although_the_leader_and_the_target_fail() {
         assert_eq!([PASSWORD, SIGNING_KEY].into_iter().find(is_stored), None, "{name}");
     }
 
+    lose_majority(&mut cluster, &servers);
+}
+
+fn add_targets(cluster: &Cluster, ntfy: &Ntfy, servers: &Servers) {
+    cluster.run_ok(&["notify", "add", "ops", &ntfy.url("ops")]);
+    assert_eq!(ntfy.messages("ops")[0].title, "Test message from Wharf");
+    let hint = "no TLS at this port; check the port, or ask for plain HTTP in the URL: ?scheme=http";
+    expect_failure(cluster, &ntfy.url("ops").replace("/ops?scheme=http", ":80/ops"), hint);
+    let (_, error) = cluster.run_err(&["notify", "add", &ntfy.url(PASSWORD), "ops"]);
+    assert!(error.contains("looks like a URL") && !error.contains(PASSWORD), "{error}");
+    add_mail_targets(cluster, servers);
+    for name in ["busy", "picky", "paused"] {
+        let url = create_webhook_url(SERVER, &format!("/{name}"));
+        cluster.run_line(&format!("notify add {name} {url} --deployments --stack shop"));
+    }
+    expect_failure(cluster, &format!("http://{SERVER}:81/{PASSWORD} --every 5s"), "cannot reach the server");
+    expect_failure(cluster, &format!("http://{SERVER}/{PASSWORD} --every 1m"), "no such check");
+    // The user has left the second room.
+    let rooms = format!("matrix://wharf:{PASSWORD}@{SERVER}/?rooms=!ops,!left&disabletls=yes");
+    cluster.run_line(&format!("notify add rooms {rooms} --deployments --stack shop --no-test"));
+    cluster.run_line("notify silence target-failing");
+    cluster.run_line(&format!("notify add alive http://{SERVER}/alive --every 5s"));
+}
+
+fn check_retries(cluster: &Cluster, servers: &Servers) {
+    // One webhook asks for a pause, and the other refuses the content of the message.
+    let service = format!(
+        "{{image: {}, command: [sleep, 1h], stop_signal: SIGKILL, deploy: {{placement: {{constraints: [node.hostname == a2]}}}}}}",
+        import_busybox(cluster, "1")
+    );
+    cluster.apply(&format!("name: shop\nservices:\n  web: {service}\n  db: {service}\n"));
+    let attempts = servers.wait_for("/busy", 3);
+    assert_eq!(
+        (&attempts[2]["title"], &attempts[2]["id"]),
+        (&Value::from("Deployed: stack shop"), &attempts[1]["id"])
+    );
+    assert!(
+        attempts[2]["time"].as_f64().unwrap() - attempts[1]["time"].as_f64().unwrap() >= 4.0,
+        "{attempts:?}"
+    );
+    assert_eq!(servers.wait_for("/picky", 3)[2]["title"], "Message from Wharf (deployment)");
+    // A successful test ends a long delay.
+    wait_until("the message waits", 60, || read_target(cluster, "paused"), |target| target["failure"] != "");
+    cluster.run_line("notify test paused");
+    assert_eq!(servers.wait_for("/paused", 4)[3]["title"], "Deployed: stack shop");
+}
+
+fn lose_majority(cluster: &mut Cluster, servers: &Servers) {
     // A leader without a majority stops calling.
     let leader = cluster.leader();
     (0..3).filter(|index| *index != leader).for_each(|index| cluster.kill_controller(index));

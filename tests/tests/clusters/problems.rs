@@ -264,6 +264,10 @@ fn each_kind_of_problem_is_listed_and_reported_and_ends() {
     observer.operator.repair(&cluster, "node-lost:a3", "wharf node rm");
     lose_leader(&mut cluster, &observer);
     observer.operator.check_all_kinds();
+    check_all_kinds_are_seen(&observer);
+}
+
+fn check_all_kinds_are_seen(observer: &Observer) {
     let seen = observer.seen.borrow();
     // All hosts share one clock, and `lose_node` has seen the route. The test with a name server causes
     // `DnsFailing`. The modules `state_backups`, `removed_nodes` and `lost_registry` cause the last three.

@@ -206,28 +206,7 @@ fn planned_changes_lose_nothing_and_an_old_copy_waits_for_a_person() {
     assert!(events.iter().all(|event| event.action != "failed over"), "{events:#?}");
     assert!(!trial.locate(&first, VOLUME).exists(), "a handover leaves no snapshot");
 
-    // A snapshot of btrfs would lack this subvolume, so the rounds fail.
-    let nested = trial.locate(&second, &format!("{VOLUME}/_data/.nested"));
-    assert!(
-        Command::new("btrfs").args(["-q", "subvolume", "create"]).arg(nested).status().unwrap().success()
-    );
-    let status = trial.wait_for_problem("standby-behind");
-    assert!(status.contains("is a subvolume of btrfs"), "{status}");
-    trial.cluster.cut_power(find_index(&second));
-    let status = trial.wait_for_problem("failover-waiting");
-    let command = format!("volume use {VOLUME} --node {first}");
-    assert!(status.contains(&command), "{status}");
-    let read = || trial.wait_for_problem("failover-waiting");
-    wait_until("no failover is promised", TIMEOUT, read, |status| {
-        !status.contains("fail over by themselves")
-    });
-    assert!(trial.cluster.run_line(&command).contains("as soon as the lease"));
-    trial.wait_for_writes(|node| node == first);
-    let lost = trial.check_witness().pop().unwrap().unwrap();
-    let reported = trial.read_failover().0;
-    assert!(reported > 36 && lost <= reported + 2, "{lost} s are lost, and {reported} s were reported");
-    trial.cluster.restore_power(find_index(&second));
-    assert_eq!(trial.wait_for_copy(), (first.clone(), second.clone()));
+    use_old_copy(&mut trial, &first, &second);
 
     let note = trial.locate(&first, &format!("{VOLUME}/_data/.note"));
     fs::write(&note, "saved").unwrap();
@@ -272,4 +251,30 @@ fn planned_changes_lose_nothing_and_an_old_copy_waits_for_a_person() {
     wait_for("the snapshot of the former writer is deleted", TIMEOUT, || {
         (!trial.locate(&second, VOLUME).exists()).then_some(())
     });
+}
+
+/// `second` is the writer. Afterwards, `first` is.
+fn use_old_copy(trial: &mut Trial, first: &str, second: &str) {
+    // A snapshot of btrfs would lack this subvolume, so the rounds fail.
+    let nested = trial.locate(second, &format!("{VOLUME}/_data/.nested"));
+    assert!(
+        Command::new("btrfs").args(["-q", "subvolume", "create"]).arg(nested).status().unwrap().success()
+    );
+    let status = trial.wait_for_problem("standby-behind");
+    assert!(status.contains("is a subvolume of btrfs"), "{status}");
+    trial.cluster.cut_power(find_index(second));
+    let status = trial.wait_for_problem("failover-waiting");
+    let command = format!("volume use {VOLUME} --node {first}");
+    assert!(status.contains(&command), "{status}");
+    let read = || trial.wait_for_problem("failover-waiting");
+    wait_until("no failover is promised", TIMEOUT, read, |status| {
+        !status.contains("fail over by themselves")
+    });
+    assert!(trial.cluster.run_line(&command).contains("as soon as the lease"));
+    trial.wait_for_writes(|node| node == first);
+    let lost = trial.check_witness().pop().unwrap().unwrap();
+    let reported = trial.read_failover().0;
+    assert!(reported > 36 && lost <= reported + 2, "{lost} s are lost, and {reported} s were reported");
+    trial.cluster.restore_power(find_index(second));
+    assert_eq!(trial.wait_for_copy(), (first.to_owned(), second.to_owned()));
 }

@@ -3,7 +3,7 @@
 use crate::audit_entries::expect_entries;
 use std::{fs::File, os::unix::fs::MetadataExt, process::Stdio};
 use wharf_tests::{
-    Cluster, Criu, Options, import_busybox, is_running, share_root_mount, wait_for, wait_until,
+    Cluster, Criu, Options, TaskView, import_busybox, is_running, share_root_mount, wait_for, wait_until,
 };
 
 /// Counts in its memory, and writes each number to its log, to its root filesystem, to a tmpfs and to a
@@ -67,10 +67,8 @@ fn wait_for_numbers(read: impl Fn() -> String) -> usize {
 fn a_database_and_its_client_keep_their_connection_through_moves_and_failures() {
     let (mut cluster, criu) = start_cluster(3);
     cluster.apply(&create_stack(&cluster.import_server("cache")));
-    let find = |cluster: &Cluster, service: &str| cluster.wait_for_running(service, 1, 60).remove(0);
-    let wait_for_answers = |cluster: &Cluster| wait_for_numbers(|| cluster.run_ok(&["logs", "shop/client"]));
-    let db = find(&cluster, "shop/db");
-    let client = find(&cluster, "shop/client");
+    let db = find_task(&cluster, "shop/db");
+    let client = find_task(&cluster, "shop/client");
     let third = ["a1", "a2", "a3"].into_iter().find(|node| *node != db.node && *node != client.node).unwrap();
     // With this much memory, the last checkpoint is received through a pipe.
     let redis = |cluster: &Cluster, args: &str| {
@@ -83,7 +81,7 @@ fn a_database_and_its_client_keep_their_connection_through_moves_and_failures() 
     // address.
     for (task, to) in [(&db, &*client.node), (&client, third), (&client, &*client.node), (&db, third)] {
         cluster.run_ok(&["move", &task.name, "--to", to]);
-        let moved = find(&cluster, &task.service);
+        let moved = find_task(&cluster, &task.service);
         assert_eq!((&moved.id, &*moved.node), (&task.id, to));
         wait_for_answers(&cluster);
     }
@@ -116,25 +114,7 @@ fn a_database_and_its_client_keep_their_connection_through_moves_and_failures() 
         wait_for_answers(&cluster);
     }
 
-    // It also stays if the command is interrupted. Only root can read its memory, which is deleted
-    // afterwards.
-    criu.hold("restore");
-    let mut moving = cluster.client_command(&["move", "shop/client", "--to", third]).spawn().unwrap();
-    criu.wait_until_held();
-    let checkpoints = [&*client.node, third].map(|node| cluster.path(&format!("{node}/moves/{}", client.id)));
-    for directory in &checkpoints {
-        assert_eq!(std::fs::metadata(directory).unwrap().mode() & 0o777, 0o700);
-    }
-    cluster
-        .expect_refusal(&format!("cp {} shop/client.1:/tmp", cluster.path("stack.yaml")), "is being moved");
-    moving.kill().and_then(|()| moving.wait()).unwrap();
-    wait_until("the move ends", 60, || cluster.run_line("volume jobs -o name"), String::is_empty);
-    criu.reset();
-    wait_for_answers(&cluster);
-    assert_eq!(find(&cluster, "shop/client").node, client.node);
-    wait_for("the memory is deleted", 60, || {
-        checkpoints.iter().all(|directory| std::fs::metadata(directory).is_err()).then_some(())
-    });
+    interrupt_move(&cluster, &criu, &client, third);
 
     // The database stays if one of the three programs is killed while the task exists twice.
     let index = |node: &str| usize::from(node.as_bytes()[1] - b'1');
@@ -172,7 +152,7 @@ fn a_database_and_its_client_keep_their_connection_through_moves_and_failures() 
             (!is_known && paths.iter().all(|path| !path.exists())).then_some(())
         });
         wait_for_answers(&cluster);
-        assert_eq!(find(&cluster, "shop/db").node, third);
+        assert_eq!(find_task(&cluster, "shop/db").node, third);
     }
     assert_eq!(redis(&cluster, "debug digest-value key:1 key:9999 key:19999"), digest);
     let confirmed = wait_for_answers(&cluster);
@@ -182,6 +162,36 @@ fn a_database_and_its_client_keep_their_connection_through_moves_and_failures() 
         "{stored} of {confirmed} changes are in the volume"
     );
     assert_eq!((cluster.all_tasks("shop/db").len(), cluster.all_tasks("shop/client").len()), (1, 1));
+}
+
+fn interrupt_move(cluster: &Cluster, criu: &Criu, client: &TaskView, third: &str) {
+    // It also stays if the command is interrupted. Only root can read its memory, which is deleted
+    // afterwards.
+    criu.hold("restore");
+    let mut moving = cluster.client_command(&["move", "shop/client", "--to", third]).spawn().unwrap();
+    criu.wait_until_held();
+    let checkpoints = [&*client.node, third].map(|node| cluster.path(&format!("{node}/moves/{}", client.id)));
+    for directory in &checkpoints {
+        assert_eq!(std::fs::metadata(directory).unwrap().mode() & 0o777, 0o700);
+    }
+    cluster
+        .expect_refusal(&format!("cp {} shop/client.1:/tmp", cluster.path("stack.yaml")), "is being moved");
+    moving.kill().and_then(|()| moving.wait()).unwrap();
+    wait_until("the move ends", 60, || cluster.run_line("volume jobs -o name"), String::is_empty);
+    criu.reset();
+    wait_for_answers(cluster);
+    assert_eq!(find_task(cluster, "shop/client").node, client.node);
+    wait_for("the memory is deleted", 60, || {
+        checkpoints.iter().all(|directory| std::fs::metadata(directory).is_err()).then_some(())
+    });
+}
+
+fn find_task(cluster: &Cluster, service: &str) -> TaskView {
+    cluster.wait_for_running(service, 1, 60).remove(0)
+}
+
+fn wait_for_answers(cluster: &Cluster) -> usize {
+    wait_for_numbers(|| cluster.run_ok(&["logs", "shop/client"]))
 }
 
 #[test]

@@ -269,6 +269,10 @@ fn a_backup_by_schedule_is_restored_on_another_cluster_and_by_restic() {
     assert!(!wharf_tests::directory_contains(&repository, "secret orders"));
     drop(cluster);
 
+    restore_elsewhere(location);
+}
+
+fn restore_elsewhere(location: &str) {
     let other = start_cluster();
     let password = other.write_file("password", PASSWORD);
     other.run_ok(&["secret", "create", "word", &password]);
