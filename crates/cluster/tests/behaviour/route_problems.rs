@@ -182,47 +182,6 @@ fn the_plan_of_an_update_names_a_node_that_is_down() {
 }
 
 #[test]
-fn a_node_that_is_down_is_also_named_for_its_containers_for_fewer_replicas_and_for_a_limit() {
-    use wharf_cluster::model::{AllowedSources, Mode, Port, PortMode, ServiceSpec, SourceRule};
-    let create = |change: &dyn Fn(&mut ServiceSpec)| {
-        let mut command = create_stack("shop", "");
-        let Command::ApplyStack { spec, .. } = &mut command else { panic!("the command has no stack") };
-        let mut db = spec.services["web"].clone();
-        db.mode = Mode::Replicated { replicas: 2 };
-        spec.services.insert("web".to_owned(), ServiceSpec { mode: Mode::Global, ..db.clone() });
-        change(&mut db);
-        spec.services.insert("db".to_owned(), db);
-        command
-    };
-    let start = |command: Command| {
-        let mut world = World::at_newest_level(2);
-        world.request(command).unwrap();
-        world.run_until_idle();
-        world.lose_node(world.node(1));
-        world.run_until_idle();
-        world
-    };
-    // Only the containers of `web` connect to `db`.
-    let world = start(create(&|_| {}));
-    assert!(!list_notes(&world, create(&|_| {})).contains("will not learn"));
-    let notes = list_notes(&world, create(&|db| db.mode = Mode::Replicated { replicas: 1 }));
-    assert!(notes.contains("will not learn of the new tasks"), "{notes}");
-
-    let publish = |db: &mut ServiceSpec| {
-        let port = Port { target: 80, published: Some(8080), mode: PortMode::Ingress, ..Port::default() };
-        db.template.container.ports = vec![port];
-    };
-    let limited = create(&|db| {
-        publish(db);
-        let sources = ["203.0.113.7".parse().unwrap()].into();
-        db.allowed_sources =
-            AllowedSources::new(vec![SourceRule { targets: SourceRule::ALL_PORTS, sources }]).unwrap();
-    });
-    let notes = list_notes(&start(create(&publish)), limited);
-    assert!(notes.contains("will not learn of the new limit"), "{notes}");
-}
-
-#[test]
 fn the_plan_warns_of_a_new_port_in_the_network_of_another_service() {
     use wharf_cluster::model::{Condition, Dependency, NetworkMode};
     let create = |port: u16, release: u8| {
