@@ -136,7 +136,7 @@ pub(super) fn derive_choice(
             |[command]| {
                 format!(
                     "{name} still uses its directories on {task_node}: stop it first ({command}), copy \
-                         the directories, and run this command again"
+                     the directories, and run this command again"
                 )
             },
         ));

@@ -50,7 +50,7 @@ fn accept_in_rollouts(events: &mut [Event]) {
     for event in events {
         match event {
             Event::ReleaseBegan { release, .. } => {
-                is_accepted = release.acceptance == Some(Acceptance::Given)
+                is_accepted = release.acceptance == Some(Acceptance::Given);
             }
             Event::ServiceUpdated { id, rollout: Some(_), .. } if is_accepted => {
                 started.insert(*id);
