@@ -61,12 +61,12 @@ services:
     deploy: {update_config: {monitor: 1s}}
 ";
 
-/// Directory with backups, and another volume within it.
+/// Copy of a directory with backups, and another volume within it.
 const NESTED: &str = r"name: shop
 services:
   app: {image: $IMAGE, command: [sleep, '1000000'], init: true, volumes: ['./data:/data', './data/db:/db']}
 volumes:
-  dir.data: {x-wharf-backup: {repository: REPOSITORY, secrets: {password: word}}}
+  dir.data: {labels: {copy: 'yes'}, x-wharf-backup: {repository: REPOSITORY, secrets: {password: word}}}
 secrets: {word: {file: ./password}}
 ";
 
