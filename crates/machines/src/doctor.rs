@@ -159,7 +159,11 @@ impl Report {
         self.check_registries(client).await?;
         self.check_network(client, members).await?;
 
-        for line in crate::open_ports::describe_open_ports(client).await? {
+        // The checks above are about machines, so they pass while a site is down.
+        let of_stacks = problems.iter().filter(|problem| !problem.stack.is_empty()).count();
+        let hint =
+            (of_stacks > 0).then(|| format!("stacks have problems ({of_stacks}); to see them: wharf status"));
+        for line in hint.into_iter().chain(crate::open_ports::describe_open_ports(client).await?) {
             print_line(&line)?;
             self.lines.push(line);
         }

@@ -123,6 +123,31 @@ fn the_repository_and_its_password_bring_the_cluster_back_on_new_machines() {
     cluster.expect_refusal(&format!("restore {options} --backup {id} --yes"), "not empty");
 }
 
+#[test]
+fn the_state_follows_a_new_volume_and_a_volume_that_it_lacks_returns() {
+    let (cluster, options) = start_cluster();
+    cluster.run_line(&format!("backup {options} --schedule @yearly"));
+    let first = list_ids(&cluster);
+    let image = import_busybox(&cluster, "1");
+    apply(&cluster, "shop", &image, "{}");
+    cluster.run_line("volume backup shop_data");
+    wait_until("the state is saved again", 90, || list_ids(&cluster), |ids| *ids != first);
+
+    // Under another name, the project does not own its volume.
+    cluster.run_line("down shop --yes");
+    apply(&cluster, "store", &image, "{name: shop_data}");
+    let removed = cluster.run_line("down store --volumes --yes");
+    assert!(removed.contains("kept volume shop_data (delete: wharf volume rm shop_data)"), "{removed}");
+    cluster.run_line("volume rm shop_data --erase --yes");
+    let list_volumes = || cluster.run_line("volume ls -o name");
+    wait_until("the volume is gone", 60, list_volumes, |names| !names.contains("shop_data"));
+
+    // `wharf machine add --restore` advises these commands for a volume that its state does not know.
+    cluster.run_line("volume create shop_data --node a1");
+    cluster.run_line("volume restore shop_data --backup latest --yes");
+    assert_eq!(cluster.run_line(&format!("run --rm -v shop_data:/data {image} cat /data/orders")), "shop\n");
+}
+
 fn list_ids(cluster: &Cluster) -> Vec<String> {
     let backups: Vec<Value> =
         serde_json::from_str(&cluster.run_line("backup --list -o json")).expect("the output is JSON");
