@@ -23,7 +23,8 @@ fn a_point_of_level_9_and_the_data_that_its_return_has_set_aside_come_back() {
     for (header, text) in [(aside, "later"), (point, "saved")] {
         fs::remove_file(data.join("link")).unwrap();
         fs::remove_dir_all(data.join("logs")).unwrap();
-        let live = Live::open(&data, &volumes, CancellationToken::new()).unwrap();
+        let mut live = Live::open(&data, &volumes, CancellationToken::new()).unwrap();
+        live.location = "the volume".to_owned();
         let step = Return { store: &store, live: &live, point: &header.summary.name };
         let previous = format!("before-{text}");
         step.prepare().unwrap().check().unwrap();

@@ -191,7 +191,7 @@ fn resolve_bind_source(path: &Path, volumes: &Path) -> io::Result<PathBuf> {
 }
 
 /// Returns the location of a volume. It has only the mounts within `data`, by their relative paths, because
-/// a standby or a size limit changes where the volume itself is.
+/// a standby or a size limit changes where the volume itself is. Points store this text, so it never changes.
 fn describe_volume(data: &Path, mounts: &[PathBuf]) -> String {
     let inner = mounts.iter().filter_map(|mount| mount.strip_prefix(data).ok());
     let inner = BTreeSet::from_iter(inner.filter(|path| !path.as_os_str().is_empty()));
