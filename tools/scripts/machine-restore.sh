@@ -57,6 +57,7 @@ test_drill() {
     kill -KILL "$client" 2>/dev/null || true
     wait "$client" 2>/dev/null || true
     grep -q "removed node" "$work/first" || die "FAILED: the restore does not begin: $(cat "$work/first")"
+    check "the restore names the age of the state" grep "the backup of the state is from" "$work/first"
     refuse "volume cache_files was not restored.*it has no backup" "${command[@]}"
     expect "restored volume data on $new_machine"
     equals "the volume's last backup is the restored one, which its state did not know" \

@@ -91,6 +91,18 @@ fn a_lost_registry_is_a_problem_until_another_one_is_filled_from_the_nodes() {
     assert!(output.contains(&format!("a1: pushed {new}/mine:1")), "{output}");
     assert_eq!(cluster.wait_for_running("mine/main", 1, 60)[0].id, task.id, "no container was restarted");
 
+    // Another build does not look like a change of the address, and --resolve-image changed does not take it.
+    let directory = cluster.path("next");
+    fs::create_dir(&directory).expect("create a directory");
+    cluster.write_file(
+        "next/Dockerfile",
+        &format!("FROM {new}/mine:1\nLABEL org.opencontainers.image.version=2.5\n"),
+    );
+    cluster.run_line(&format!("build -t {new}/mine:1 {directory}"));
+    let plan = cluster.run_ok(&["plan", "-f", &file]);
+    assert!(plan.contains(&format!("-> {new}/mine:1 2.5")) && plan.contains("(another build)"), "{plan}");
+    assert!(cluster.run_ok(&["plan", "-f", &file, "--resolve-image", "changed"]).contains("Nothing changes"));
+
     // The old names work without the node that had the image, and so does the unchanged file.
     cluster.kill_agent(0);
     cluster.apply(&create_stack("old", &format!("{lost}/mine:1@{digest}"), "a2"));

@@ -98,7 +98,9 @@ fn a_stack_gets_the_new_images_of_its_tags_in_one_release() {
     let output = cluster.run_line("update wiki --yes");
     println!("{output}");
     expect_parts(&output, &["wiki/fixed stays as it is", &format!("image: {registry}/cache:1.2-alpine")]);
-    assert!(!output.contains("PostgreSQL"), "{output}");
+    // Only the line to change has the warning, because the update itself stays at 17.
+    expect_parts(&output, &["# PostgreSQL 18 is a new major version, and cannot use the data of 17"]);
+    assert_eq!(output.matches("PostgreSQL").count(), 1, "{output}");
     assert_eq!(count_releases(&cluster), releases + 1);
     cluster.apply(&file);
     assert_eq!(count_releases(&cluster), releases + 1);
