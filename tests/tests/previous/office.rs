@@ -29,7 +29,7 @@ const RECORDS: [(&str, &str, &str); 7] = [
 ];
 
 /// Commands that read the past, each with a part of its output.
-const HISTORY: [(&str, &str); 2] = [("audit --tail 1000", "builder"), ("events --tail 1000", "shop/report")];
+const HISTORY: [(&str, &str); 2] = [("audit --tail 1000", "staff"), ("events --tail 1000", "shop/report")];
 
 /// Data that the owner keeps outside of the cluster.
 pub struct Office {
