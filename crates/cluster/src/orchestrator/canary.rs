@@ -72,6 +72,18 @@ pub(super) fn reconcile(context: &Context<'_>, slots: &[SlotTasks<'_>], changes:
     }
 }
 
+/// Returns whether old tasks must stay away from the data of a canary: the update has paused for its sake, or
+/// has an outside image that may convert it. The project's own builds have to suit each other.
+fn guards_data(context: &Context<'_>) -> bool {
+    let Context { state, service, .. } = *context;
+    let old = service.rollout.as_ref().and_then(|rollout| context.template(rollout.from));
+    let may_convert = !service.spec.rollback_hints.is_built
+        && old.is_some_and(|old| old.container.image != service.spec.template.container.image);
+    service.runs_canary()
+        && (may_convert || context.is_paused())
+        && !shares_all_data_with_canary(state, service)
+}
+
 /// Returns whether a canary has replaced the old task of a slot, and may have changed the slot's own data.
 fn has_data_of_canary(context: &Context<'_>, slot: &DividedSlot<'_, '_>) -> bool {
     let Context { state, service, .. } = *context;
@@ -86,7 +98,7 @@ fn has_data_of_canary(context: &Context<'_>, slot: &DividedSlot<'_, '_>) -> bool
                 .any(|mount| mount.is_writable && state.may_be_written(&mount.data))
     };
     is_replaced
-        && !shares_all_data_with_canary(state, service)
+        && guards_data(context)
         && (slot.canaries.tasks.iter().any(|task| may_have_written(task))
             || find_writing_canary(context, slot.all.slot).is_some())
 }
@@ -96,7 +108,7 @@ fn has_data_of_canary(context: &Context<'_>, slot: &DividedSlot<'_, '_>) -> bool
 pub(super) fn find_writing_canary(context: &Context<'_>, slot: Slot) -> Option<u64> {
     let Context { state, service, .. } = *context;
     let rollout = service.rollout.as_ref()?;
-    if !service.runs_canary() || shares_all_data_with_canary(state, service) {
+    if !guards_data(context) {
         return None;
     }
     let old = &context.template(rollout.from)?.container;

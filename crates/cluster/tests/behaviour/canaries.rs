@@ -282,10 +282,19 @@ fn a_canary_that_writes_data_takes_one_slot_but_not_the_last() {
     apply(&mut world, create_writer("web:3", 3));
     assert_eq!((describe(&world).as_str(), find_canary(&world).slot), ("1 1 3@10%", slot));
     request(&mut world, scale(1));
-    assert_eq!(describe(&world), "1");
+    assert_eq!(describe(&world), "3@10%", "the old image must not get the data of this slot");
     assert!(awaits_promotion(&world.state, world.service(WEB)));
     request(&mut world, scale(2));
     assert_eq!(describe(&world), "1 3@10%");
+
+    let build = |image| modify(create_writer(image, 3), |spec| spec.rollback_hints.is_built = true);
+    let mut world = start(build("web:1"), build("web:2"));
+    request(&mut world, scale(1));
+    assert_eq!(describe(&world), "1");
+    request(&mut world, scale(2));
+    world.propose(create_verdict(&world, answer(9, 9, 0), answer(90, 0, 0))).unwrap();
+    world.run_for(1_000);
+    assert_eq!(describe(&world), "1 1");
 }
 
 /// Starts a canary on three replicas with this volume, and rejects it by its errors or by its end.
@@ -373,9 +382,13 @@ proptest! {
     #[test]
     fn the_service_settles_after_random_changes_and_faults(
         writes in any::<bool>(),
+        is_built in any::<bool>(),
         steps in prop::collection::vec((0_u8..11, 0_u32..12, 0_u8..8), 1..25),
     ) {
-        let create = if writes { create_writer } else { create_web };
+        let create_spec = if writes { create_writer } else { create_web };
+        let create = |image: &str, replicas: u32| {
+            modify(create_spec(image, replicas), |spec| spec.rollback_hints.is_built = is_built)
+        };
         let (mut world, mut replicas) = (start(create("web:1", 3), create("web:2", 3)), 3);
         let mut delayed = Vec::new();
         for (kind, number, rounds) in steps {
@@ -410,7 +423,13 @@ proptest! {
             let canaries = wharf_cluster::canary::count_tasks(world.service(WEB)) as usize;
             let old = replicas as usize - if writes { canaries } else { 0 };
             let found = (list_old_tasks(&world).len(), world.running(WEB).len());
-            prop_assert_eq!(found, (old, old + canaries), "{}", describe(&world));
+            if writes && !is_built {
+                // Each slot whose data an outside image has had keeps its canary.
+                let has_enough = found.0 <= old || world.service(WEB).is_paused();
+                prop_assert!(has_enough && found.1 == old + canaries, "{}", describe(&world));
+            } else {
+                prop_assert_eq!(found, (old, old + canaries), "{}", describe(&world));
+            }
             world.request(promote()).unwrap();
             world.run_until_idle();
         }

@@ -78,8 +78,11 @@ pub(crate) fn lead(world: &mut World, age: Duration) {
             copy_age: Some(age),
             ..Report::default()
         };
-        for node in
-            order.standby.into_iter().chain([order.writer]).filter(|node| world.agents[node].connected)
+        for node in order
+            .standby
+            .into_iter()
+            .chain([order.writer])
+            .filter(|node| world.agents.get(node).is_some_and(|agent| agent.connected))
         {
             planner.receive(&world.state, node, &order.unit, report.clone(), world.now);
         }

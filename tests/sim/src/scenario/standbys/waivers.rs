@@ -3,7 +3,7 @@
 
 use super::{CALM_TIME, FAULT_TIME, NODES, Run, Switches, TICK, VOLUME, require};
 use crate::checks::{Check, Checked, Violation};
-use wharf_cluster::{command::Command, level::Level, model::NodeDescription};
+use wharf_cluster::{command::Command, ids::NodeId, level::Level, model::NodeDescription};
 
 const CONTROLLER_ADDRESS: &str = "192.0.2.1";
 /// Time between two changes of the controller's machine, in milliseconds.
@@ -17,6 +17,12 @@ impl Run {
         run.place_controller(0)?;
         run.advance(5_000)?;
         Ok(run)
+    }
+
+    /// Returns the standby if it can take over. Without a copy, `wharf volume use` is no failover, and stops
+    /// the tasks instead, which are not simulated.
+    fn find_standby_with_copy(&self) -> Option<NodeId> {
+        self.state.volume(VOLUME)?.standby.as_ref().filter(|record| record.has_copy)?.order.standby
     }
 
     /// Gives the controller's address to the node with this index, and to no other.
@@ -47,7 +53,7 @@ pub fn run_waiver_scenario(seed: u64) -> Result<Switches, Violation> {
         if run.rng.chance(0.5) {
             let chosen = run.rng.index(NODES);
             run.place_controller(chosen)?;
-        } else if let Some(node) = run.find_order().and_then(|order| order.standby) {
+        } else if let Some(node) = run.find_standby_with_copy() {
             run.accepts_any_loss = true;
             run.execute(Command::UseVolume { name: VOLUME.to_owned(), node })?;
         }
