@@ -12,8 +12,8 @@ use wharf_proto::v1::{Notice, Remedy};
 use crate::{
     adoption_notices::list_adoption_notices,
     backup_notices::list_repository_notices,
-    pause_notices::list_pause_notices,
     problem::{advise, advise_constant},
+    task_notices::list_task_notices,
 };
 
 /// Largest number of volumes for which one notice offers a backup.
@@ -48,7 +48,7 @@ pub fn list_notices(state: &State, rights: &Rights, stack: &str) -> Vec<Notice> 
     let is_whole_cluster = rights.is_admin() && stack.is_empty();
     let of_repository = if is_whole_cluster { list_repository_notices(state) } else { Vec::new() };
     let of_adoptions = if rights.is_admin() { list_adoption_notices(state, stack) } else { Vec::new() };
-    list_pause_notices(state, rights, stack)
+    list_task_notices(state, rights, stack)
         .into_iter()
         .chain(of_repository)
         .chain(of_adoptions)

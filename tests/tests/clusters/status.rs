@@ -292,9 +292,15 @@ fn check_hanging_site(cluster: &Cluster) {
 #[test]
 fn a_paused_task_and_a_boot_after_which_no_container_starts_are_not_all_right() {
     let mut cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
-    let broken = cluster.path("broken");
+    let (held, broken) = (cluster.path("held"), cluster.path("broken"));
     let script = format!(
-        "#!/bin/sh\ntest -e {broken} && echo no containers >&2 && exit 1\nexec /usr/sbin/runc \"$@\"\n"
+        r#"#!/bin/sh
+case " $* " in *" create "*)
+    while test -e {held}; do sleep 0.2; done
+    test -e {broken} && exit 1
+esac
+exec /usr/sbin/runc "$@"
+"#
     );
     let runtime = cluster.write_file("runtime", &script);
     fs::set_permissions(&runtime, fs::Permissions::from_mode(0o755)).expect("the mode can be set");
@@ -311,10 +317,11 @@ fn a_paused_task_and_a_boot_after_which_no_container_starts_are_not_all_right() 
     cluster.wait_for_output("status", &["everything is all right"]);
 
     cluster.cut_power(0);
-    fs::write(&broken, "").expect("a file can be written");
+    for file in [&held, &broken] {
+        fs::write(file, "").expect("a file can be written");
+    }
     cluster.restore_power(0);
-    cluster.wait_until_nodes_are_ready();
-    let booted = Instant::now();
-    wait_for_problem(&cluster, "service-failing:idle/sleeper", "no containers");
-    assert!(booted.elapsed() < Duration::from_secs(30), "{}", cluster.run_line("events"));
+    cluster.wait_for_output("status", &["but tasks still start after a boot", "idle/sleeper"]);
+    fs::remove_file(&held).expect("the file exists");
+    wait_for_problem(&cluster, "service-failing:idle/sleeper", "runtime failed");
 }

@@ -17,7 +17,7 @@ use crate::{
 use std::time::Duration;
 use wharf_client::{ErrorKind, problems::list_problems};
 use wharf_machines::redundancy::fetch_hint;
-use wharf_problems::{PAUSE_NOTICE, Severity, TypedProblem, split_consequences};
+use wharf_problems::{BOOT_NOTICE, PAUSE_NOTICE, Severity, TypedProblem, split_consequences};
 use wharf_proto::v1::{GetRequest, Kind, Problem, Problems};
 use wharf_units::text::clean_output_line;
 
@@ -218,12 +218,16 @@ fn choose_ink(problem: &Problem) -> Ink {
 /// with `start`.
 fn summarize(list: &Problems, start: &str) -> String {
     let worst = list.problems.first().map_or(Ink::Plain, choose_ink);
+    let has_notice = |kind: &str| list.notices.iter().any(|notice| notice.kind == kind);
     let (ink, mut verdict) = match split_consequences(&list.problems).len() {
-        0 if list.incomplete.is_empty() && list.notices.iter().any(|notice| notice.kind == PAUSE_NOTICE) => {
+        0 if list.incomplete.is_empty() && has_notice(PAUSE_NOTICE) => {
             (Ink::Yellow, "nothing has failed, but tasks are paused".to_owned())
         }
         0 if list.incomplete.is_empty() && !list.without_backup.is_empty() => {
             (Ink::Yellow, "everything is all right for now, but backups are missing".to_owned())
+        }
+        0 if list.incomplete.is_empty() && has_notice(BOOT_NOTICE) => {
+            (Ink::Yellow, "no problem is known yet, but tasks still start after a boot".to_owned())
         }
         0 if list.incomplete.is_empty() => (Ink::Green, "everything is all right".to_owned()),
         0 => (worst, "no problem is known".to_owned()),
