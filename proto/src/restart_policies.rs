@@ -8,7 +8,7 @@ use crate::v1::{PlanIntent, ServiceSpec, SpecAmendments, StackSpec, service_spec
 use std::collections::BTreeSet;
 use wharf_cluster::{
     keywords::Keyword,
-    model::{Condition, RestartCondition, ServiceName},
+    model::{Condition, RestartCondition, ServiceName, Strategy},
     state::State,
 };
 
@@ -42,11 +42,28 @@ pub fn keep_conditions(
         };
         Vec::from_iter(names.iter().filter(keeps).cloned())
     };
+    // In other files, `any` stems from a key such as `restart: always`, and its removal must take effect.
+    let may_be_default = intent.has_swarm_keys || spec.services.values().any(has_wharf_keys);
+    let completing = if may_be_default { &intent.completing_services[..] } else { &[] };
     SpecAmendments {
-        always_restarting_services: list_with(&intent.completing_services, RestartCondition::Any),
+        always_restarting_services: list_with(completing, RestartCondition::Any),
         completing_services: list_with(&intent.restarting_services, RestartCondition::OnFailure),
         ..SpecAmendments::default()
     }
+}
+
+/// Returns whether a service uses one of the keys that Wharf adds to `deploy`. Before feature level 7, they
+/// counted as Swarm's.
+fn has_wharf_keys(service: &ServiceSpec) -> bool {
+    let placement = service.template.as_ref().and_then(|template| template.placement.as_ref());
+    service.scale.is_some()
+        || service.canary.is_some()
+        || !service.parameters.is_empty()
+        || placement.is_some_and(|placement| {
+            placement.priority != 0
+                || !placement.affinities.is_empty()
+                || placement.strategy == Strategy::Binpack.keyword()
+        })
 }
 
 fn is_job(service: &ServiceSpec) -> bool {

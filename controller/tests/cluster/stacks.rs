@@ -233,7 +233,11 @@ async fn only_a_request_with_an_intent_is_amended_but_each_gets_the_warnings() {
     let socket = "/run/wharf/cluster.sock".to_owned();
     let bind = v1::mount::Kind::Bind(v1::BindMount { source: socket.clone(), ..Default::default() });
     container.mounts.push(v1::Mount { target: socket, kind: Some(bind), ..Default::default() });
-    let intent = v1::PlanIntent { completing_services: vec!["web".to_owned()], ..Default::default() };
+    let intent = v1::PlanIntent {
+        completing_services: vec!["web".to_owned()],
+        has_swarm_keys: true,
+        ..Default::default()
+    };
     for intent in [None, Some(intent)] {
         let has_intent = intent.is_some();
         let request = v1::PlanStackRequest { spec: Some(spec.clone()), intent, ..Default::default() };

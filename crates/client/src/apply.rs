@@ -84,7 +84,7 @@ impl Stack {
     /// # Errors
     /// If the cluster would reject the stack, or a file cannot be read.
     pub(crate) fn convert(loaded: Loaded, read_file: convert::ReadFile<'_>) -> Result<Self> {
-        let Loaded { project, completing_services, mut warnings, .. } = loaded;
+        let Loaded { project, completing_services, has_swarm_keys, mut warnings, .. } = loaded;
         warnings.extend(convert::find_unknown_placeholders(&project));
         crate::decryption::reject_ciphertext(&project)?;
         let invalid = |message| Error::new(ErrorKind::Invalid, message);
@@ -101,6 +101,7 @@ impl Stack {
         let intent = PlanIntent {
             completing_services,
             restarting_services,
+            has_swarm_keys,
             outside_services,
             ..PlanIntent::default()
         };

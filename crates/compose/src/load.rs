@@ -96,6 +96,8 @@ pub struct Loaded {
     /// Names of the services that are done when their program ends with code 0, because they have
     /// neither a restart policy nor Swarm's keys in `deploy`.
     pub completing_services: Vec<String>,
+    /// True if any service, also one of an inactive profile, has Swarm's keys in `deploy`.
+    pub has_swarm_keys: bool,
     /// Names of the services that `project` lacks, because none of their profiles is active.
     pub inactive_services: Vec<String>,
     /// Profiles of each service of the files, active or not.
@@ -132,10 +134,13 @@ fn load_in(mut session: Session<'_>, input: &LoadInput) -> Result<Loaded, Diagno
     let relative_mounts = std::mem::take(&mut session.report.relative_mounts);
     let diagnostics = session.report.finish();
     match project {
-        Some(ParsedProject { project, completing_services, inactive_services, profiles }) if !failed => {
+        Some(ParsedProject { project, completing_services, has_swarm_keys, inactive_services, profiles })
+            if !failed =>
+        {
             Ok(Loaded {
                 project,
                 completing_services,
+                has_swarm_keys,
                 inactive_services,
                 profiles,
                 relative_mounts,

@@ -68,6 +68,8 @@ pub(crate) struct ParsedProject {
     pub(crate) project: Project,
     /// See [`Loaded::completing_services`](crate::Loaded::completing_services).
     pub(crate) completing_services: Vec<String>,
+    /// See [`Loaded::has_swarm_keys`](crate::Loaded::has_swarm_keys).
+    pub(crate) has_swarm_keys: bool,
     /// See [`Loaded::inactive_services`](crate::Loaded::inactive_services).
     pub(crate) inactive_services: Vec<String>,
     /// See [`Loaded::profiles`](crate::Loaded::profiles).
@@ -126,6 +128,7 @@ pub(crate) fn parse_project(
     container_names::add_aliases(&mut services, &definitions, &mut session.report);
     links::add_aliases(&mut services, &definitions, &mut session.report, &session.budget);
     let completing_services = completion::add_restart_policies(&mut services, &definitions);
+    let has_swarm_keys = definitions.iter().any(|(_, definition)| completion::is_for_swarm(definition));
     volumes_from::add_mounts(
         &mut services,
         &mut declared.volumes,
@@ -154,7 +157,7 @@ pub(crate) fn parse_project(
     let inactive_services = disabled_services.into_iter().map(str::to_owned).collect();
     let profiles =
         definitions.iter().map(|(key, field)| ((*key).to_owned(), profiles::list_profiles(field))).collect();
-    ParsedProject { project, completing_services, inactive_services, profiles }
+    ParsedProject { project, completing_services, has_swarm_keys, inactive_services, profiles }
 }
 
 /// Removes services with a `provider`, and returns their names. Docker Compose starts no container for such a

@@ -6,7 +6,7 @@
 //! if it has a key in its own `deploy`. Two kinds of keys do not count as evidence: `resources`, which also
 //! selects GPUs for Compose, and Wharf's own `x-wharf-*` keys.
 //!
-//! The guess counts only for a new service. The controller lets an existing one keep its policy.
+//! The controller lets an existing service keep its policy if only this guess has changed.
 
 use indexmap::IndexMap;
 use wharf_cluster::model::RestartCondition;
@@ -36,7 +36,7 @@ pub(super) fn add_restart_policies(
 }
 
 /// Returns whether a service has a key that suggests Swarm.
-fn is_for_swarm(definition: &Field<'_>) -> bool {
+pub(super) fn is_for_swarm(definition: &Field<'_>) -> bool {
     let deploy = definition.as_object().and_then(|service| service.field("deploy"));
     deploy.is_some_and(|deploy| has_swarm_keys(&deploy))
 }

@@ -121,7 +121,9 @@ fn programs_end_in_files_for_docker_compose() {
         // Only `db` gets Swarm's default.
         let db = format!("{{image: a, deploy: {{{deploy}}}}}");
         assert_eq!(condition(&db), (once, "seed".to_owned()));
+        assert!(load(&format!("services:\n  db: {db}")).has_swarm_keys);
     }
+    assert!(!load("services:\n  db: {image: a}").has_swarm_keys);
 }
 
 #[test]
