@@ -77,8 +77,8 @@ test_activation() {
     succeed "${command[@]}"
     expect "no longer silent"
     expect "restored is now your current context"
-    succeed wharf context use default
     expect "warning: volume cache_files was not restored"
+    succeed wharf context use default
     WHARF_CONTEXT=restored check "status advises the same for a volume without a backup" status_says "wharf volume use cache_files"
     succeed restored volume use cache_files --node "$new_machine"
     succeed "${command[@]}"
