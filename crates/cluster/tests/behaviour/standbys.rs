@@ -78,12 +78,8 @@ pub(crate) fn lead(world: &mut World, age: Duration) {
             copy_age: Some(age),
             ..Report::default()
         };
-        for node in order
-            .standby
-            .into_iter()
-            .chain([order.writer])
-            .filter(|node| world.agents.get(node).is_some_and(|agent| agent.connected))
-        {
+        let is_connected = |node: &NodeId| world.agents.get(node).is_some_and(|agent| agent.connected);
+        for node in order.standby.into_iter().chain([order.writer]).filter(is_connected) {
             planner.receive(&world.state, node, &order.unit, report.clone(), world.now);
         }
     }
