@@ -1,5 +1,7 @@
 //! Volumes with a standby.
 
+#![allow(clippy::unwrap_used, reason = "this is a test; clippy only sees that of test functions")]
+
 mod contents;
 mod copies;
 mod database;

@@ -1,5 +1,7 @@
 //! Moves running containers with their memory, and saves them in checkpoints.
 
+#![allow(clippy::unwrap_used, reason = "this is a test; clippy only sees that of test functions")]
+
 use crate::audit_entries::expect_entries;
 use std::{fs::File, os::unix::fs::MetadataExt, process::Stdio};
 use wharf_tests::{
