@@ -5,9 +5,9 @@ use super::{Command, DeploymentStep, SourceChange, TaskReport};
 use crate::{
     level::Level,
     model::{
-        Account, Availability, BackupResult, Blob, CanaryVerdict, ClusterRepository, DefaultBackups, DesiredState,
-        Hindrances, ImageCheckResult, NotifyChange, PortBinding, ProjectContent, ProxyRecord, StackSpec,
-        StandbyDelay,
+        Account, Availability, BackupResult, Blob, CanaryVerdict, ClusterRepository, DefaultBackups,
+        DesiredState, Hindrances, ImageCheckResult, NotifyChange, PortBinding, ProjectContent, ProxyRecord,
+        StackSpec, StandbyDelay,
     },
 };
 use std::sync::Arc;
