@@ -89,6 +89,12 @@ fn clear_newer_fields(command: &mut Command, level: Level) {
         {
             Arc::make_mut(certificate).postponements = 0;
         }
+        // New settings come with the result of their first backup.
+        Command::SetClusterRepository { repository: Some(repository) } if level < Level::BACKUP_WARNINGS => {
+            if let Some(first) = &mut Arc::make_mut(repository).history.last_good {
+                first.warnings = None;
+            }
+        }
         _ => {}
     }
 }

@@ -29,6 +29,8 @@ pub(crate) fn set(repository: Option<&Arc<ClusterRepository>>) -> Handler<'_> {
     let is_decided =
         repository.is_some_and(|repository| repository.default_backups != DefaultBackups::Undecided);
     let level = if is_decided { Level::DEFAULT_BACKUPS } else { Level::SEVENTH };
+    let last_good = repository.and_then(|repository| repository.history.last_good.as_ref());
+    let level = last_good.map_or(level, |result| result.find_level(level));
     Rules::for_admins(level, audit).with_secrets(redact).with_effects(move |state| {
         if repository.is_none() {
             check_removal(state)?;
