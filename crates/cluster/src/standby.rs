@@ -5,7 +5,6 @@
 //!
 //! * `member`: rules of a writer and of a standby, which ensure that there are never two writers
 //! * `arbiter`: a third node that renews the lease in a cluster with few controllers
-//! * `waiver`: frees a writer from the lease if its loss would leave no leader
 //! * `planner`: rules of the leader; `grouping`: finds the volumes that form a unit
 //! * `failover`: conditions of an automatic failover; `users`: tasks that have to stop, or must not
 //! * `limits`: what a standby does not protect, for plans and problems
@@ -35,7 +34,6 @@ mod lineage;
 mod member;
 mod planner;
 mod users;
-mod waiver;
 
 pub use crate::{model::format_kept_snapshot_name, state::volumes::standby_units::Unit};
 pub use arbiter::Arbitration;

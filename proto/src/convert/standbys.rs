@@ -50,7 +50,6 @@ impl From<&StandbyOrder> for v1::StandbyOrder {
             writer: order.writer.0,
             standby: order.standby.map(|node| node.0),
             phase: phase.into(),
-            waives_lease: order.waives_lease,
             ..v1::StandbyOrder::default()
         }
     }
@@ -77,7 +76,6 @@ impl TryFrom<&v1::StandbyOrder> for StandbyOrder {
             writer: NodeId(message.writer),
             standby: message.standby.map(NodeId),
             phase,
-            waives_lease: message.waives_lease,
         })
     }
 }

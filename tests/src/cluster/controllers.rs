@@ -16,6 +16,8 @@ impl Cluster {
         let mut args = mode_args.to_vec();
         args.extend(
             [
+                "--name",
+                &member.name,
                 "--listen",
                 "0.0.0.0:7400",
                 "--advertise",
@@ -28,10 +30,6 @@ impl Cluster {
             .map(str::to_owned),
         );
         args.extend(self.options.controller_args.iter().cloned());
-        // With the name of a node, a controller counts as being on that node's machine.
-        if !args.iter().any(|arg| arg == "--name") {
-            args.extend(["--name".to_owned(), member.name.clone()]);
-        }
         let mut env = env.to_vec();
         if !self.options.has_real_timeouts {
             // A test's own `--missed-heartbeats` overrides the variable.

@@ -71,7 +71,7 @@ async fn sync(services: &Arc<Services>) -> Result<bool> {
         volumes.extend(unit.read().held.known.iter().cloned());
     }
     let request = SyncStandbysRequest {
-        reports: units.iter().filter(|unit| unit.may_report()).map(|unit| unit.create_report()).collect(),
+        reports: units.iter().map(|unit| unit.create_report()).collect(),
         volumes: volumes.iter().cloned().collect(),
         port: services.neighbours.port().into(),
         keeps_copies: true,

@@ -5,7 +5,6 @@
 //! * The *lease* prevents two writers. It is a deadline in a file, which the shims of the unit's tasks
 //!   enforce by killing their containers. The leader or the standby renews it. It is unlimited until the
 //!   first round (snapshot transfer) of an epoch ends, because the standby cannot take over without a copy.
-//!   It is also unlimited while the leader waives it.
 //!
 //! The rules for the deadline are in `wharf_cluster::standby::Member`. Its times are on the clock that starts
 //! with the machine (`read_clock`). The *store* is the btrfs that has the volumes' data, in its subvolume
@@ -84,8 +83,8 @@ impl Unit {
         // Recover the time of the last renewal from the deadline in the lease file.
         let lease = unit.lease.get_mut();
         lease.granted = match read_deadline(&lease.path) {
-            // Under an unlimited deadline, no round that needs a lease can have been completed, and no end of
-            // a waiver reported. So the standby cannot take over, and the lease can count from now.
+            // No round can have been completed under an unlimited deadline, so the standby cannot have begun
+            // to take over. It is therefore safe to count the lease from now.
             Some(Duration::MAX) => Some(now.uptime),
             Some(deadline) => deadline.checked_sub(LEASE),
             None => None,
@@ -153,13 +152,6 @@ impl Unit {
             lease.written = Some(deadline);
         }
         Ok(())
-    }
-
-    /// Returns whether the leader may learn which order is stored. It would take that for the end of a
-    /// waiver, so the lease file must not be unlimited by mistake.
-    pub(super) fn may_report(&self) -> bool {
-        self.update_lease(/* granted */ None).is_ok()
-            || self.lease.lock().written.is_some_and(|deadline| deadline != Duration::MAX)
     }
 
     /// Makes the writer depend on the lease from now on. This must happen before the standby receives the end

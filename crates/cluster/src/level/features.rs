@@ -393,8 +393,6 @@ impl Level {
     pub const SILENT_SHARED_STORAGE: Level = Level::NINTH;
     /// While the writer of a volume is away, neither the arbiter of its lease nor its standby key can go.
     pub const GUARDED_FAILOVERS: Level = Level::NINTH;
-    /// A writer whose loss would leave no leader needs no lease.
-    pub const LEASE_WAIVERS: Level = Level::NINTH;
 }
 
 /// Features of level 9 for deletions.

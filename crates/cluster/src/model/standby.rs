@@ -43,10 +43,6 @@ pub struct StandbyOrder {
     pub standby: Option<NodeId>,
     /// Progress of a change of the writer.
     pub phase: StandbyPhase,
-    /// True if the writer needs no lease, because its loss would leave no leader for a failover. (Since
-    /// feature level 9.)
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub waives_lease: bool,
 }
 
 /// Progress of a change of the writer.
@@ -88,10 +84,6 @@ pub struct Standby {
     /// data has to descend from it. (Since feature level 8.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub known_round: Option<KnownRound>,
-    /// True from an order that waives the lease until the writer has stored one that does not. (Since feature
-    /// level 9.)
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub may_lack_lease: bool,
 }
 
 /// Round that a standby has reported as its copy.
@@ -254,12 +246,6 @@ pub enum StandbyStep {
     ForgetArbiter,
     /// Records the last round of the standby. (Since feature level 8.)
     RecordRound(KnownRound),
-    /// Tells the writer that it needs no lease. (The steps about waivers exist since feature level 9.)
-    WaiveLease,
-    /// Tells the writer that it needs a lease again.
-    RevokeWaiver,
-    /// Records that the writer has stored the revocation.
-    ForgetWaiver,
 }
 
 /// Returns the name of the snapshot in which a node keeps the data that it had in an epoch.

@@ -73,8 +73,7 @@ pub fn describe_standby_losses(state: &State, nodes: &BTreeSet<NodeId>) -> Vec<S
         let standby = state.node_name(standby_id);
         let loses_writer = nodes.contains(&order.writer);
         let loses_standby = nodes.contains(&standby_id);
-        let keeps_lease =
-            order.waives_lease || unit.find_active_arbiter().is_some_and(|id| !nodes.contains(&id));
+        let keeps_lease = unit.find_active_arbiter().is_some_and(|id| !nodes.contains(&id));
         let lost_arbiter = unit.find_arbiter(state).filter(|id| nodes.contains(id));
         let obstacle = || unit.check_promotable(state).err().or_else(|| find_failover_obstacle(state, &unit));
         let effect = match (loses_writer, loses_standby) {

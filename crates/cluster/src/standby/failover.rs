@@ -53,8 +53,7 @@ pub fn find_failover_obstacle(state: &State, unit: &Unit<'_>) -> Option<Obstacle
             writer.name
         )));
     }
-    let checked = state.check_standby_trust(order.writer, standby);
-    let checked = checked.and_then(|()| unit.check_lease(state)).and_then(|()| unit.check_arbiter(state));
+    let checked = state.check_standby_trust(order.writer, standby).and_then(|()| unit.check_arbiter(state));
     checked.and_then(|()| check_complete(state, unit)).and_then(|()| check_room(state, unit, standby)).err()
 }
 

@@ -4,7 +4,6 @@
 use super::{
     LEASE, Unit,
     failover::{MIN_AUTOMATIC_LOSS, find_failover_obstacle},
-    waiver::deserves_waiver,
 };
 use crate::{
     ids::NodeId,
@@ -51,8 +50,7 @@ pub fn list_limits(state: &State, volume: &Volume) -> Vec<String> {
     }
     let unit = volume.standby.as_ref().and_then(|record| state.find_standby_unit(&record.order.unit));
     let arbiter = unit.as_ref().and_then(Unit::find_active_arbiter);
-    let is_waived = volume.data.list_homes().any(|writer| deserves_waiver(state, writer));
-    let mut limits = Vec::from_iter(explain_few_controllers(state, arbiter, is_waived));
+    let mut limits = Vec::from_iter(explain_few_controllers(state, arbiter));
     if policy.max_loss < MIN_AUTOMATIC_LOSS {
         limits.push(format!(
             "a failover waits for your consent, because max_loss includes the lease of {} s; set it to at least {}s",
@@ -66,15 +64,9 @@ pub fn list_limits(state: &State, volume: &Volume) -> Vec<String> {
     limits
 }
 
-fn explain_few_controllers(state: &State, arbiter: Option<NodeId>, is_waived: bool) -> Option<String> {
+fn explain_few_controllers(state: &State, arbiter: Option<NodeId>) -> Option<String> {
     let voters = state.controllers().filter(|controller| controller.votes).count();
     (1..MIN_VOTERS).contains(&voters).then(|| {
-        if is_waived {
-            return format!(
-                "the cluster has fewer than {MIN_VOTERS} controllers, so the loss of the writer's machine needs a \
-                 restore of the cluster; add controllers"
-            );
-        }
         if let Some(arbiter) = arbiter {
             return format!(
                 "the cluster has fewer than {MIN_VOTERS} controllers. While one is away, nothing fails over, and a \
@@ -84,8 +76,8 @@ fn explain_few_controllers(state: &State, arbiter: Option<NodeId>, is_waived: bo
         }
         format!(
             "the cluster has fewer than {MIN_VOTERS} controllers. While one is away, nothing fails over, and if the \
-             standby is lost too, as in a crash of a machine with both, the tasks are killed after {} s; add a \
-             third machine, move the volume to the machine of a controller, or remove x-wharf-standby",
+             standby is lost too, as in a crash of a machine with both, the tasks are killed after {} s; add \
+             controllers, or remove x-wharf-standby",
             LEASE.as_secs()
         )
     })

@@ -19,7 +19,6 @@
 //!    round, and confirmations of an earlier standby were all requested before that round.
 //! 5. A standby that shuts down may *release* the writer. Its copy then counts no more, so the writer needs
 //!    no lease until it completes another round. The wait of rule 3 begins only after that round.
-//! 6. The leader may *waive* the lease. No takeover ends until the writer has given that up (see `waiver`).
 
 use crate::{
     ids::{NodeId, TaskId, Timestamp},
@@ -206,10 +205,10 @@ impl Member {
     pub fn find_deadline(&self, granted: Option<Duration>) -> Duration {
         if !self.is_writer() || self.is_sealed {
             Duration::ZERO
-        } else if self.needs_lease && !self.order.waives_lease {
+        } else if self.needs_lease {
             granted.map_or(Duration::ZERO, |sent| sent + LEASE)
         } else {
-            // The standby cannot take over: it has no copy of this epoch, or has to wait for this node.
+            // The standby has no copy of this epoch, so it cannot take over.
             Duration::MAX
         }
     }

@@ -26,7 +26,6 @@ use super::{
     legacy::{BAD_COPY, mentions_bad_copy},
     limits::loses_quorum,
     users::{list_unfenced_starts, list_unfenced_tasks, select_stoppable},
-    waiver::choose_waiver_step,
 };
 use crate::{
     command::Command,
@@ -407,11 +406,6 @@ impl Planner {
         if unit.record.has_copy && self.has_released(order, now) {
             return order.standby.map(StandbyStep::Choose);
         }
-        if let Some(report) = self.find_fresh(order, Some(order.writer), now)
-            && let Some(step) = choose_waiver_step(state, unit, report)
-        {
-            return Some(step);
-        }
         let is_lost = is_writer_lost(state, order);
         if is_lost || self.lost_stores.find(unit, now).is_some() {
             // This writer sends no new copy. While the state promises one, it refuses every other choice.
@@ -471,9 +465,6 @@ impl Planner {
         let is_hopeless = is_removed || self.has_released(order, now) || self.lacks_copy(order, now);
         if (is_back && !must_go_on) || is_hopeless {
             return Some(StandbyStep::Resume);
-        }
-        if unit.find_unleased_writer(state).is_some() {
-            return self.is_followed(order, order.writer, now).then_some(StandbyStep::ForgetWaiver);
         }
         // `has_fenced` covers the leases of the node and of all leaders. It comes later, but needs neither a
         // new agent nor a leader that has led for the whole wait.

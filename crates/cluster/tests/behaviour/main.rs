@@ -116,7 +116,6 @@ mod sources;
 mod standby_arbiters;
 mod standby_copies;
 mod standby_limits;
-mod standby_waivers;
 mod standbys;
 mod state_invariants;
 mod stop_order;

@@ -1,14 +1,15 @@
 //! Tests of the records of standbys and their copies, in plans and in the state.
 
 use crate::standbys::{
-    DATA, LOGS, check_choice, create_live_copy, create_stack, find_third_node, lead, read_record, recover,
-    report_copy, report_no_volumes, report_volumes, start,
+    DATA, LOGS, check_choice, create_live_copy, create_stack, create_world, find_third_node, lead,
+    read_record, recover, report_copy, report_no_volumes, report_volumes, start,
 };
 use crate::world::{World, spec::replicated};
 use std::{sync::Arc, time::Duration};
 use wharf_cluster::{
     command::Command,
     ids::{NodeId, Timestamp},
+    level::Level,
     model::{Availability, CopyRole, DesiredState, NodeDescription, StandbyPhase, TaskState, VolumeCopy},
     preview::preview,
     standby::{
@@ -154,6 +155,36 @@ fn the_choice_of_a_lost_standby_says_to_bring_it_back() {
     world.lose_node(standby);
     let refusal = world.request(Command::UseVolume { name: DATA.to_owned(), node: standby }).unwrap_err();
     assert!(refusal.to_string().contains("back first"), "{refusal}");
+}
+
+#[test]
+fn a_standby_without_a_copy_replaces_no_writer_whose_tasks_may_run() {
+    let mut world = create_world();
+    world.request(Command::ApplyStack { spec: create_stack(&[DATA, LOGS]), expected_version: None }).unwrap();
+    world.run_for(1_000);
+    (0..2).for_each(|_| lead(&mut world, Duration::ZERO));
+    let record = read_record(&world);
+    assert!(!record.has_copy, "{record:?}");
+    let (writer, standby) = (record.order.writer, record.order.standby.unwrap());
+    let choose = || Command::UseVolume { name: DATA.to_owned(), node: standby };
+    assert!(world.request(choose()).unwrap_err().to_string().contains("uses volume"));
+    world.lose_node(writer);
+    for held in [&[][..], &[DATA, LOGS][..]] {
+        report_volumes(&mut world, standby, held);
+        assert!(world.request(choose()).unwrap_err().to_string().contains("uses volume"));
+    }
+}
+
+#[test]
+fn a_writer_on_the_machine_of_the_only_controller_fails_over_without_its_agent() {
+    let (mut world, writer, standby) = start();
+    let name = world.state.node(writer).unwrap().description.hostname.clone();
+    let address = format!("{name}:7400");
+    world.propose(Command::AddController { name, address, level: Level::NEWEST }).unwrap();
+    (0..4).for_each(|_| lead(&mut world, Duration::ZERO));
+    world.lose_node(writer);
+    (0..4).for_each(|_| lead(&mut world, Duration::from_secs(3)));
+    assert_eq!(read_record(&world).order.writer, standby);
 }
 
 #[test]

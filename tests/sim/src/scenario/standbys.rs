@@ -5,7 +5,7 @@
 //! Tasks are not simulated: a node counts as a writer whenever its shim would let a container run.
 
 pub mod leases;
-pub mod waivers;
+pub mod requests;
 
 use crate::{
     checks::{Check, Checked, Violation},
@@ -110,6 +110,8 @@ struct Node {
     last_write: u64,
     /// Real time of its last message at the leader.
     heard: u64,
+    /// Orders up to this version let it write no more, because the volume has left it without a failover.
+    vacated_version: u64,
 }
 
 impl Node {
@@ -119,7 +121,8 @@ impl Node {
 
     fn may_write(&self, now: u64) -> bool {
         let deadline = self.member.find_deadline(self.granted);
-        now >= self.off_until && self.read_clock(now.saturating_sub(KILL_TIME)) < deadline
+        let has_tasks = self.member.order().version > self.vacated_version;
+        has_tasks && now >= self.off_until && self.read_clock(now.saturating_sub(KILL_TIME)) < deadline
     }
 
     fn restart(&mut self, now: u64) {

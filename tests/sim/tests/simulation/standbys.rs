@@ -7,8 +7,9 @@ use wharf_sim::scenario::{
     standbys::{
         Outage,
         leases::{Renewer, Trouble, count_kills},
-        measure_standby_failover, run_standby_outage, run_standby_scenario,
-        waivers::{run_waived_outage, run_waiver_scenario},
+        measure_standby_failover,
+        requests::run_request_scenario,
+        run_standby_outage, run_standby_scenario,
     },
 };
 
@@ -37,13 +38,11 @@ fn the_loss_of_all_controllers_or_of_the_standby_stops_no_writer() {
 }
 
 #[test]
-fn a_waived_lease_stops_no_writer_and_allows_no_second_one() {
-    run_waived_outage(/* is_stall */ false).unwrap();
-    run_waived_outage(/* is_stall */ true).unwrap();
+fn the_choice_of_the_standby_at_any_time_allows_no_second_writer() {
     let mut failovers = 0;
     for seed in list_seeds(18, Share::All) {
         let switches =
-            run_waiver_scenario(seed).unwrap_or_else(|violation| panic!("seed {seed}: {violation:?}"));
+            run_request_scenario(seed).unwrap_or_else(|violation| panic!("seed {seed}: {violation:?}"));
         failovers += switches.failovers;
     }
     assert!(failovers > 0);

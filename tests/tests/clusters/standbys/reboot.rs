@@ -1,10 +1,10 @@
 //! The machine with the only controller and the standby reboots or crashes.
 
-use super::{COUNTER, TIMEOUT, Trial, VOLUME, find_index};
+use super::{COUNTER, TIMEOUT, Trial, find_index};
 use crate::refusal_advice::follow;
 use nix::sys::signal::Signal;
 use std::fs;
-use wharf_tests::{Options, import_busybox, wait_for, wait_until};
+use wharf_tests::{import_busybox, wait_for, wait_until};
 
 #[test]
 fn a_writer_outlives_the_reboot_of_its_standby_and_the_only_controller() {
@@ -45,29 +45,6 @@ fn a_third_node_lets_a_writer_outlive_the_crash_of_its_standby_and_the_only_cont
     trial.cluster.kill_controller(0);
     trial.cluster.cut_power(find_index(&standby));
     trial.expect_no_stop(&task, "without the controller and the standby");
-}
-
-#[test]
-fn a_writer_that_the_controllers_need_outlives_its_agent_and_the_other_machine() {
-    let controller_args = ["--name", "a1"].map(str::to_owned).into();
-    let mut trial = Trial::start_with(Options { agents: 2, controller_args, ..Options::default() });
-    trial.apply(COUNTER, &import_busybox(&trial.cluster, "1"), "{x-wharf-standby: {}}");
-    trial.wait_for_copy();
-    trial.cluster.run_ok(&["volume", "move", VOLUME, "--to", "a1"]);
-    let read = || trial.wait_for_problem("standby-limited");
-    wait_until("the lease is waived", TIMEOUT, read, |status| status.contains("lease"));
-    assert_eq!(trial.wait_for_copy().0, "a1");
-    let task = trial.find_task();
-
-    trial.cluster.kill_agent(0);
-    trial.expect_no_stop(&task, "without its agent");
-    trial.wait_for_problem("failover-waiting");
-    trial.cluster.expect_refusal(&format!("volume use {VOLUME} --node a2"), "wharf node rm a1");
-    trial.cluster.kill_controller(0);
-    trial.cluster.cut_power(1);
-    trial.cluster.start_agent(0);
-    trial.expect_no_stop(&task, "without a leader and the standby");
-    trial.check_witness();
 }
 
 /// Starts a volume whose lease a third node renews. Returns its writer, and the command that removes that

@@ -41,14 +41,7 @@ use crate::{
 use std::{collections::BTreeSet, sync::Arc};
 
 pub(crate) fn change(change: &StandbyChange) -> Handler<'_> {
-    let level = match change {
-        StandbyChange::Step {
-            step: StandbyStep::WaiveLease | StandbyStep::RevokeWaiver | StandbyStep::ForgetWaiver,
-            ..
-        } => Level::LEASE_WAIVERS,
-        _ => Level::SEVENTH,
-    };
-    Rules::for_controllers(level).with_effects(move |state| match change {
+    Rules::for_controllers(Level::SEVENTH).with_effects(move |state| match change {
         StandbyChange::Group { volumes } => group(state, volumes),
         StandbyChange::Leave { volume } => {
             let volume = find_volume(state, volume)?;
@@ -129,7 +122,6 @@ fn begin_epoch(state: &State, order: StandbyOrder, previous: &Standby) -> Standb
             version: state.next_id(),
             epoch: state.next_id(),
             phase: StandbyPhase::Steady,
-            waives_lease: false,
             ..order
         },
         since: state.now(),
@@ -141,8 +133,7 @@ fn begin_epoch(state: &State, order: StandbyOrder, previous: &Standby) -> Standb
 }
 
 fn begin_phase(state: &State, record: &Standby, phase: StandbyPhase) -> Standby {
-    let waives_lease = record.order.waives_lease && phase != StandbyPhase::Takeover;
-    let order = StandbyOrder { version: state.next_id(), phase, waives_lease, ..record.order.clone() };
+    let order = StandbyOrder { version: state.next_id(), phase, ..record.order.clone() };
     Standby { order, since: state.now(), is_forced: false, ..record.clone() }
 }
 
@@ -150,12 +141,6 @@ fn begin_phase(state: &State, record: &Standby, phase: StandbyPhase) -> Standby 
 fn announce_arbiter(state: &State, record: &Standby, arbiter: StandbyArbiter) -> Standby {
     let order = StandbyOrder { version: state.next_id(), ..record.order.clone() };
     Standby { order, arbiter: Some(arbiter), ..record.clone() }
-}
-
-/// Returns the record with a new version of its order, which waives the lease or not.
-fn announce_waiver(state: &State, record: &Standby, waives_lease: bool) -> Standby {
-    let order = StandbyOrder { version: state.next_id(), waives_lease, ..record.order.clone() };
-    Standby { order, may_lack_lease: true, ..record.clone() }
 }
 
 /// Returns the events that give all `volumes` the same record.
@@ -214,15 +199,6 @@ fn take_step(state: &State, unit: &Unit<'_>, step: &StandbyStep) -> EventsResult
             if record.arbiter.is_some_and(|arbiter| arbiter.is_dismissed) =>
         {
             Standby { arbiter: None, ..record.clone() }
-        }
-        (StandbyStep::WaiveLease, StandbyPhase::Steady) => {
-            announce_waiver(state, record, /* waives_lease */ true)
-        }
-        (StandbyStep::RevokeWaiver, StandbyPhase::Steady) => {
-            announce_waiver(state, record, /* waives_lease */ false)
-        }
-        (StandbyStep::ForgetWaiver, StandbyPhase::Steady | StandbyPhase::Takeover) if !order.waives_lease => {
-            Standby { may_lack_lease: false, ..announce_waiver(state, record, /* waives_lease */ false) }
         }
         _ => return Err(create_conflict()),
     };
@@ -314,11 +290,7 @@ pub(super) fn start_move(state: &State, volume: &Volume, to: NodeId) -> Option<E
 pub(super) fn force_takeover(state: &State, volume: &Volume, node: NodeId) -> Option<EventsResult> {
     let unit = find_unit(state, volume)
         .filter(|unit| unit.record.order.standby == Some(node) && unit.record.has_copy)?;
-    // A writer that answers gives up its waiver during the takeover.
-    let is_away = unit.find_absent_writer(state).is_some();
-    let checked = unit.check_promotable(state).and_then(|_| unit.check_arbiter(state));
-    let checked = checked.and_then(|()| if is_away { unit.check_lease(state) } else { Ok(()) });
-    if let Err(mut obstacle) = checked {
+    if let Err(mut obstacle) = unit.check_promotable(state).and_then(|_| unit.check_arbiter(state)) {
         if let Some(away) = state.node(node).filter(|node| node.status.state != NodeState::Ready) {
             obstacle.0 = format!("{}; bring {} back first", obstacle.0, away.name);
         }

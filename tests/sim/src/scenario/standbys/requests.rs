@@ -1,9 +1,14 @@
-//! The only controller is on the machine of a node, so that a writer there needs no lease. The leader does
-//! not fail together with that node, which is the worst case for a second writer.
+//! A user chooses the standby with `wharf volume use` at any time, also while it has no copy. The only
+//! controller counts as being on the machine of some node, but does not fail together with it. That is the
+//! worst case for a second writer.
 
-use super::{CALM_TIME, FAULT_TIME, NODES, Run, Switches, TICK, VOLUME, require};
-use crate::checks::{Check, Checked, Violation};
-use wharf_cluster::{command::Command, ids::NodeId, level::Level, model::NodeDescription};
+use super::{CALM_TIME, FAULT_TIME, NODES, Run, Switches, VOLUME};
+use crate::checks::{Checked, Violation};
+use wharf_cluster::{
+    command::Command,
+    level::Level,
+    model::{NodeDescription, Volume},
+};
 
 const CONTROLLER_ADDRESS: &str = "192.0.2.1";
 /// Time between two changes of the controller's machine, in milliseconds.
@@ -19,10 +24,22 @@ impl Run {
         Ok(run)
     }
 
-    /// Returns the standby if it can take over. Without a copy, `wharf volume use` is no failover, and stops
-    /// the tasks instead, which are not simulated.
-    fn find_standby_with_copy(&self) -> Option<NodeId> {
-        self.state.volume(VOLUME)?.standby.as_ref().filter(|record| record.has_copy)?.order.standby
+    /// Asks for the standby as the writer. Without a copy, that is no failover, and no lease ends. The state
+    /// then lets the volume go only if no task uses it, or if the node can stop them all before their
+    /// successors start. The state has no tasks here, so the former writer has none either.
+    fn choose_standby(&mut self) -> Checked {
+        let Some(order) = self.find_order() else { return Ok(()) };
+        let Some(node) = order.standby else { return Ok(()) };
+        let had_copy = |volume: &Volume| volume.standby.as_ref().is_some_and(|record| record.has_copy);
+        let is_failover = self.state.volume(VOLUME).is_some_and(|volume| had_copy(volume));
+        self.accepts_any_loss = true;
+        self.execute(Command::UseVolume { name: VOLUME.to_owned(), node })?;
+        let has_left = self.state.volume(VOLUME).is_some_and(|volume| !volume.data.is_on(order.writer));
+        if has_left && !is_failover {
+            let writer = self.find_index(Some(order.writer)).expect("no node leaves");
+            self.nodes[writer].vacated_version = order.version;
+        }
+        Ok(())
     }
 
     /// Gives the controller's address to the node with this index, and to no other.
@@ -38,11 +55,11 @@ impl Run {
     }
 }
 
-/// Simulates random faults while waivers come and go, and while a user asks for failovers.
+/// Simulates random faults while the controller moves, and while a user asks for failovers.
 ///
 /// # Errors
 /// If there are two writers, or the volume has no writer and standby in the end.
-pub fn run_waiver_scenario(seed: u64) -> Result<Switches, Violation> {
+pub fn run_request_scenario(seed: u64) -> Result<Switches, Violation> {
     let mut run = Run::start_with_controller(seed, seed.is_multiple_of(2))?;
     run.has_faults = true;
     for _ in 0..FAULT_TIME / CHANGE_INTERVAL {
@@ -53,32 +70,12 @@ pub fn run_waiver_scenario(seed: u64) -> Result<Switches, Violation> {
         if run.rng.chance(0.5) {
             let chosen = run.rng.index(NODES);
             run.place_controller(chosen)?;
-        } else if let Some(node) = run.find_standby_with_copy() {
-            run.accepts_any_loss = true;
-            run.execute(Command::UseVolume { name: VOLUME.to_owned(), node })?;
+        } else {
+            run.choose_standby()?;
         }
     }
     run.has_faults = false;
     run.advance(CALM_TIME)?;
     run.check_settled()?;
     Ok(run.switches)
-}
-
-/// Simulates the loss of the leader and the standby, or else a stall of the writer's agent.
-///
-/// # Errors
-/// If the writer has to stop.
-pub fn run_waived_outage(is_stall: bool) -> Checked {
-    let mut run = Run::start_with_controller(1, /* has_arbiters */ false)?;
-    if is_stall {
-        run.nodes[0].paused_until = u64::MAX;
-    } else {
-        (run.planner, run.leaderless_until) = (None, u64::MAX);
-        run.nodes.iter_mut().skip(1).for_each(|node| node.off_until = u64::MAX);
-    }
-    for _ in 0..CALM_TIME / TICK {
-        run.advance(TICK)?;
-        require(run.nodes[0].may_write(run.now), Check::WantedTaskStopped, || format!("at {}", run.now))?;
-    }
-    Ok(())
 }
