@@ -23,7 +23,7 @@
 use crate::{
     command::Command,
     ids::Timestamp,
-    model::{Canary, CanaryVerdict, Mode, Service, TaskState},
+    model::{Canary, CanaryVerdict, DesiredState, Mode, Service, TaskState},
     planted_bugs::{self, Bug},
     releases::{RollbackObstacle, plan_canary_rollback},
     routing::read_declarations,
@@ -226,6 +226,16 @@ pub fn count_tasks(service: &Service) -> u32 {
     settings.count_tasks(replicas, service.writes_data(service.template_version))
 }
 
+/// Returns whether each slot of a service has a canary that writes data, for example after it was scaled down
+/// to these slots. No old task may get their data, so they serve as ordinary tasks.
+#[must_use]
+pub fn has_only_canaries(state: &State, service: &Service) -> bool {
+    let newest = state.slots_of(service.id).filter_map(|(_, mut tasks)| tasks.pop());
+    let mut staying = newest.filter(|task| task.desired != DesiredState::Remove).peekable();
+    staying.peek().is_some()
+        && staying.all(|task| service.is_canary(task) && service.writes_data(task.template_version))
+}
+
 /// Returns the time since which the oldest canary runs, or `None` unless all of them run.
 fn find_start(state: &State, service: &Service) -> Option<Timestamp> {
     let running = state.tasks_of(service.id).filter(|task| {
@@ -247,7 +257,7 @@ pub fn explain_manual_promotion(state: &State, service: &Service) -> Option<&'st
     let reads_traefik = !state.proxy_settings().ignores_traefik_labels;
     let has_routes = read_declarations(&service.name.service, &service.spec, reads_traefik)
         .is_some_and(|found| found.gets_requests());
-    if count_tasks(service) == 0 {
+    if count_tasks(service) == 0 || has_only_canaries(state, service) {
         Some("the service has no replica to spare for a canary")
     } else if !settings.auto_promote {
         Some("auto_promote is false")

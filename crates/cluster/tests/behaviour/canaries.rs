@@ -7,7 +7,7 @@ use crate::world::{
 use proptest::prelude::*;
 use wharf_cluster::{
     access::measure_usage,
-    canary::{Measurements, awaits_promotion, judge},
+    canary::{Measurements, awaits_promotion, has_only_canaries, judge},
     command::Command,
     diff::diff_specs,
     ids::TaskId,
@@ -283,9 +283,11 @@ fn a_canary_that_writes_data_takes_one_slot_but_not_the_last() {
     assert_eq!((describe(&world).as_str(), find_canary(&world).slot), ("1 1 3@10%", slot));
     request(&mut world, scale(1));
     assert_eq!(describe(&world), "3@10%", "the old image must not get the data of this slot");
+    assert!(has_only_canaries(&world.state, world.service(WEB)), "so it gets all requests");
     assert!(awaits_promotion(&world.state, world.service(WEB)));
     request(&mut world, scale(2));
     assert_eq!(describe(&world), "1 3@10%");
+    assert!(!has_only_canaries(&world.state, world.service(WEB)));
 
     let build = |image| modify(create_writer(image, 3), |spec| spec.rollback_hints.is_built = true);
     let mut world = start(build("web:1"), build("web:2"));

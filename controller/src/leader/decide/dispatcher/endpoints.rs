@@ -7,6 +7,8 @@
 use std::{collections::BTreeSet, net::Ipv4Addr};
 
 use wharf_cluster::{
+    canary::has_only_canaries,
+    event::Event,
     expand::{TaskContext, expand},
     ids::{NodeId, ServiceId, TaskId},
     model::{
@@ -41,6 +43,24 @@ pub(super) fn list_holdable_services<'a>(
     let mut releases = state.stack(stack).into_iter().flat_map(|stack| stack.releases.iter().rev().take(2));
     let has_hold = releases.any(|release| release.point.as_ref().is_some_and(|point| point.is_quiet));
     state.services_of(stack).filter(move |_| has_hold).map(|service| service.id)
+}
+
+/// Returns the wanted canaries that an event may leave without an old task beside them, or give one again.
+pub(super) fn list_writing_canaries(state: &State, event: &Event) -> Vec<TaskId> {
+    let id = match event {
+        Event::TaskCreated { service: id, .. }
+        | Event::ServiceUpdated { id, .. }
+        | Event::RolloutChanged { id, .. } => Some(*id),
+        Event::TaskDesired { id, .. } => state.task(*id).map(|task| task.service),
+        _ => None,
+    };
+    let Some(service) = id.and_then(|id| state.service(id)) else { return Vec::new() };
+    let mut versions = service.rollout.iter().flat_map(|rollout| &rollout.canary_versions);
+    if !versions.any(|version| service.writes_data(*version)) {
+        return Vec::new();
+    }
+    let canaries = state.tasks_of(service.id).filter(|task| task.is_wanted() && service.is_canary(task));
+    canaries.map(|task| task.id).collect()
 }
 
 /// Returns whether a task is running, has to stop, and may still receive connections from other tasks. If its
@@ -112,6 +132,7 @@ pub(super) fn describe_endpoint(
         choose_hostname(declared.as_deref(), &default)
     };
     let has_ipv6 = |name| state.network(name).is_some_and(|network| network.spec.ipv6);
+    let is_on_trial = service.is_canary(task) && !has_only_canaries(state, service);
     let common = TaskEndpoint {
         service: service.id.to_string(),
         hostname,
@@ -121,7 +142,7 @@ pub(super) fn describe_endpoint(
         version: task.template_version,
         holds_requests: must_hold_requests(state, task),
         holds_clients: state.holds_clients(service),
-        canary: find_canary_share(service, task),
+        canary: find_canary_share(service, task).filter(|_| is_on_trial),
         is_fallback: is_fallback(state, service, task),
         ..TaskEndpoint::default()
     };
@@ -136,8 +157,8 @@ pub(super) fn describe_endpoint(
         addresses,
         // With this flag, the task is reached by its own names, but through its service only as a fallback.
         // The members of a cluster such as etcd can thus find each other before they are healthy. A canary
-        // has the flag too.
-        is_starting: task.status.state != TaskState::Running || service.is_canary(task),
+        // has the flag too, unless no slot is left for an old task.
+        is_starting: task.status.state != TaskState::Running || is_on_trial,
         common,
         hostname_ends_with_slot: false,
     };

@@ -18,7 +18,7 @@ use std::{
 
 use super::{
     DispatcherState,
-    endpoints::{describe_endpoint, is_draining},
+    endpoints::{describe_endpoint, is_draining, list_writing_canaries},
     kept_addresses::KeptAddresses,
     network_changes::Audience,
     peers::PeerIndex,
@@ -179,6 +179,9 @@ impl NetworkIndex {
         event: &Event,
         notify: &mut impl FnMut(Audience, NetworkItem),
     ) -> Option<(TaskId, NodeId)> {
+        for canary in list_writing_canaries(state, event) {
+            self.update_task(state, canary, notify);
+        }
         match event {
             Event::ServiceUpdated { id, .. }
             | Event::ServiceRemoving { id, .. }

@@ -2,8 +2,11 @@
 
 use super::{super::networks::NetworkItem, *};
 use wharf_cluster::{
+    command::NewTask,
     level::Level,
-    model::{DesiredState, Mode, NetworkSpec, NetworkUse, Port, PortMode, StackSpec},
+    model::{
+        Canary, DesiredState, Mode, Mount, MountKind, NetworkSpec, NetworkUse, Port, PortMode, StackSpec,
+    },
 };
 use wharf_proto::v1::{NetworkNews, NetworkNewsFollowed};
 
@@ -199,6 +202,51 @@ fn a_starting_task_of_swarm_is_no_fallback() {
     report_state(&mut cluster, nodes[0], task, "starting");
     let messages = cluster.take_messages(nodes[0]);
     assert!(!find_network_update(&messages).unwrap().starting_tasks[0].is_fallback);
+}
+
+#[test]
+fn a_canary_with_data_serves_as_an_ordinary_task_while_no_slot_has_an_old_one() {
+    let (mut cluster, nodes) = start_cluster(1);
+    let apply = |cluster: &mut TestCluster, image: &str| {
+        let mode = Mode::Replicated { replicas: 2 };
+        let mut web = ServiceSpec { mode, canary: Some(Canary::default()), ..ServiceSpec::default() };
+        let name = Some("shop_data-{{.Task.Slot}}".to_owned());
+        let kind = MountKind::Volume { name, nocopy: false, subpath: None };
+        let container = &mut web.template.container;
+        image.clone_into(&mut container.image);
+        container.mounts = vec![Mount { kind, target: "/data".to_owned(), read_only: false }];
+        container.networks.insert("shop_back".to_owned(), NetworkUse::default());
+        let spec = StackSpec {
+            name: "shop".to_owned(),
+            services: [("web".to_owned(), web)].into(),
+            networks: [("shop_back".to_owned(), NetworkSpec::default())].into(),
+            ..StackSpec::default()
+        };
+        cluster.execute(Command::ApplyStack { spec, expected_version: None });
+    };
+    let start = |cluster: &mut TestCluster, number: u32, template_version: u64| {
+        let service = cluster.state.service_named(&ServiceName::new("shop", "web")).unwrap().id;
+        let (slot, desired) = (Slot::Replica(number), DesiredState::Running);
+        let tasks = vec![NewTask { service, slot, template_version, desired, hold_until: None }];
+        cluster.execute(Command::CreateTasks { tasks });
+        let id = cluster.state.tasks_newest_first().next().unwrap().id;
+        cluster.execute(Command::PlaceTasks { placements: vec![(id, nodes[0])] });
+        report_state(cluster, nodes[0], id, "running");
+        id
+    };
+    apply(&mut cluster, "web:1");
+    let old = start(&mut cluster, 2, 2);
+    apply(&mut cluster, "web:2");
+    let canary = start(&mut cluster, 1, 3);
+    let read_marks = |cluster: &TestCluster| {
+        let row = cluster.dispatcher.networks.endpoint(canary).unwrap();
+        (row.is_starting, row.common.canary.is_some())
+    };
+    assert_eq!(read_marks(&cluster), (true, true));
+    cluster.execute(Command::SetDesired { tasks: vec![(old, DesiredState::Remove)] });
+    assert_eq!(read_marks(&cluster), (false, false));
+    start(&mut cluster, 2, 2);
+    assert_eq!(read_marks(&cluster), (true, true));
 }
 
 #[test]
