@@ -11,6 +11,7 @@
 //! The restored cluster is silent, and no step logs in to a machine of the original or writes to the
 //! repository. So the command is also a drill.
 
+mod original;
 mod source;
 
 use super::{Addition, first};
@@ -227,7 +228,7 @@ impl<'a> Restore<'a> {
             return Ok(Vec::new());
         };
         let known = into_volumes(client.get(&list_request(Kind::Volume)).await?);
-        let since = self.state.get().map_or(0, |state| state.created);
+        let since = original::fetch_state_time(client, self.state.get()).await?;
         let mut warnings = Vec::new();
         for name in stored {
             if known.iter().all(|volume| volume.name != name)
@@ -273,7 +274,7 @@ impl<'a> Restore<'a> {
         cluster: &dyn ClusterSteps,
     ) -> Result<()> {
         let context = &client.context;
-        if self.args.original_is_gone {
+        if self.args.original_is_gone && original::is_current(&Contexts::open()?, context) {
             Contexts::open()?.update_settings(|settings| settings.current = Some(context.clone()))?;
             print_line(&format!("{context} is now your current context"))?;
         } else {
