@@ -223,11 +223,11 @@ fn summarize(list: &Problems, start: &str) -> String {
         0 if list.incomplete.is_empty() && has_notice(PAUSE_NOTICE) => {
             (Ink::Yellow, "nothing has failed, but tasks are paused".to_owned())
         }
-        0 if list.incomplete.is_empty() && !list.without_backup.is_empty() => {
-            (Ink::Yellow, "everything is all right for now, but backups are missing".to_owned())
-        }
         0 if list.incomplete.is_empty() && has_notice(BOOT_NOTICE) => {
             (Ink::Yellow, "no problem is known yet, but tasks still start after a boot".to_owned())
+        }
+        0 if list.incomplete.is_empty() && !list.without_backup.is_empty() => {
+            (Ink::Yellow, "everything is all right for now, but backups are missing".to_owned())
         }
         0 if list.incomplete.is_empty() => (Ink::Green, "everything is all right".to_owned()),
         0 => (worst, "no problem is known".to_owned()),
