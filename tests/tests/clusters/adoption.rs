@@ -13,7 +13,7 @@ mod untrusted;
 
 use server::{SHOP, Server};
 use std::{fs, path::Path};
-use wharf_tests::{Engine, Options, ledger::Writer, wait_for};
+use wharf_tests::{Engine, Options, ledger::Writer, wait_for, wait_until};
 
 #[test]
 fn a_project_moves_with_its_volume_and_back() {
@@ -118,18 +118,19 @@ fn check_engine(engine: Engine, prune: &str) {
     server.dockerds[0].run_line(prune);
     wait_for_placeholder(&server, "shop-web-1");
     let list_images = || server.dockerds[0].run_line("image ls --format {{.Repository}}");
-    assert_eq!(list_images(), "adopted-by-wharf\n", "the prune has freed no space");
+    let images = list_images();
+    assert!(!images.contains("ledger") && !images.contains("shop"), "the prune has freed no space: {images}");
     server.expect("adopt --undo --yes", 0, &["shop: running in Docker"]);
     server.expect_shop_in_docker(&writer);
     check_mounts(&server, &writer);
     assert!(!list_images().contains("adopted-by-wharf"));
 }
 
-/// Waits until Docker has no container but the placeholder that the agent creates after a prune.
+/// Waits until Docker has no container but the placeholder that the agent creates after a prune. Its image
+/// is not compared, because the same prune can remove that while the placeholder is created.
 fn wait_for_placeholder(server: &Server, name: &str) {
-    let expected = format!("{name},adopted-by-wharf\n");
-    let list = || server.dockerds[0].run_line("ps --all --format {{.Names}},{{.Image}}");
-    wait_for("the placeholder returns", 30, || (list() == expected).then_some(()));
+    let list = || server.dockerds[0].run_line("ps --all --format {{.Names}}");
+    wait_until("the placeholder returns", 30, list, |names| names.trim() == name);
 }
 
 /// Starts the project `jobs` in Docker. That takes a prune while the agent is down.
