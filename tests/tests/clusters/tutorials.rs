@@ -157,6 +157,19 @@ fn plans_and_updates_print_what_the_pages_show() {
 }
 
 #[test]
+fn a_drain_and_a_lost_node_print_what_the_pages_show() {
+    let mut cluster = start_cluster(Options { controllers: 1, agents: 2, ..Options::with_real_timeouts() });
+    add_nginx(&cluster);
+    Reader::open(&cluster, "docs/nodes.md", &[]).follow("Draining a node");
+    assert_eq!(cluster.wait_for_running("shop/db", 1, 60)[0].node, "a1");
+    assert_eq!(cluster.wait_for_running("shop/web", 1, 60)[0].node, "a2");
+
+    cluster.cut_power(0);
+    cluster.wait_for_exit("status", 1, &["node-lost:a1", "shop/db"]);
+    Reader::open(&cluster, "docs/problems.md", &[]).follow("Read a problem");
+}
+
+#[test]
 fn each_page_that_shows_an_output_is_followed() {
     for entry in fs::read_dir(format!("{FILES}/../../docs")).unwrap() {
         let path = entry.unwrap().path();
