@@ -2,6 +2,7 @@
 
 use crate::model::keywords::Keyword;
 use std::fmt;
+use wharf_routes::labels::ROUTE_LABEL;
 use wharf_units::text::escape_value;
 
 /// Largest number of characters of two values that are shown in full. Of longer values, only the part that
@@ -161,9 +162,11 @@ impl fmt::Display for Difference {
 
 /// Returns whether the values of a setting may be passwords.
 pub(super) fn is_sensitive(setting: &str) -> bool {
-    SENSITIVE_SETTINGS
-        .iter()
-        .any(|name| setting.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with('.')))
+    // `x-wharf-route` becomes this label. It names at most the file of a password.
+    let is_route = setting.strip_prefix("deploy.labels.") == Some(ROUTE_LABEL);
+    let contains_setting =
+        |name: &&str| setting.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'));
+    !is_route && SENSITIVE_SETTINGS.iter().any(contains_setting)
 }
 
 /// Escapes the Greek and Cyrillic letters of `value` that stand in place of Latin letters of `other`, if the
