@@ -37,6 +37,15 @@ fn writes_continue_after_the_leader_is_killed() {
 }
 
 #[test]
+fn the_versions_of_all_controllers_are_known_through_each() {
+    let cluster = Cluster::start_with(Options { controllers: 3, agents: 1, ..Options::default() });
+    let expected = format!("controllers {}: c1, c2, c3\n", env!("CARGO_PKG_VERSION"));
+    for address in cluster.controller_addresses() {
+        cluster.wait_for_output(&format!("version --controller {address}"), &[&expected]);
+    }
+}
+
+#[test]
 fn all_controllers_can_be_killed_and_restarted() {
     let mut cluster = Cluster::start_with(Options::with_real_timeouts());
     let image = import_busybox(&cluster, "1");

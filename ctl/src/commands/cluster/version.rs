@@ -12,6 +12,8 @@ use wharf_proto::v1::{GetRequest, Kind};
 /// Longest time to wait for the cluster without `--timeout`. People and scripts expect this command to answer
 /// at once.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Longest time to wait for the leader, after another controller has answered.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Largest number of machines that are named for one version.
 const MAX_NAMED: usize = 5;
 
@@ -39,7 +41,13 @@ pub(crate) async fn print_versions<'a>(
 async fn read_versions(client: &Client) -> Result<Vec<String>> {
     // The versions matter most when the cluster has no leader, so any controller may answer (`stale`).
     let request = |kind| GetRequest { stale: true, ..list_request(kind) };
-    let controllers = into_controllers(client.get(&request(Kind::Controller)).await?);
+    let mut controllers = into_controllers(client.get(&request(Kind::Controller)).await?);
+    // Only the leader hears from all other controllers.
+    if controllers.iter().any(|controller| controller.version.is_empty())
+        && let Ok(Ok(of_leader)) = timeout(LEADER_TIMEOUT, client.get(&list_request(Kind::Controller))).await
+    {
+        controllers = into_controllers(of_leader);
+    }
     let nodes = into_nodes(client.get(&request(Kind::Node)).await?);
     let level = controllers.iter().map(|controller| controller.cluster_level).max();
     let mut lines =
