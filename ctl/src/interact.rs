@@ -157,6 +157,8 @@ impl Session {
             terminal::send_size(&self.sender).await;
         }
         let signal_mode = options.choose_signal_mode();
+        // Whoever sees the first output expects Ctrl+C to reach the remote process.
+        let caught = signals::catch(signal_mode)?;
         let sender = &self.sender;
         let detach_keys = has_terminal.then_some(options.detach_keys);
         // Number of input bytes that the remote process has consumed.
@@ -167,7 +169,7 @@ impl Session {
             detached = send_input(sender, options.input, detach_keys, consumed_input) => detached.map(|Detached| None),
             // These two only return errors, so there is no success to handle.
             never = terminal::send_size_changes(sender, has_terminal) => match never? {},
-            never = signals::forward(sender, signal_mode) => match never? {},
+            never = signals::forward(caught, sender, signal_mode) => match never? {},
         };
         // Restores the mode of the terminal before any message is printed.
         drop(options.terminal);

@@ -2,7 +2,7 @@
 
 use super::Endless;
 use crate::failure::Failure;
-use futures::stream::{SelectAll, StreamExt, unfold};
+use futures::stream::{BoxStream, SelectAll, StreamExt, unfold};
 use std::future::pending;
 use tokio::{
     signal::unix::{Signal, SignalKind, signal},
@@ -26,10 +26,12 @@ pub(super) enum SignalMode {
     ForwardedToCommand,
 }
 
-/// Handles signals according to `mode`. Only returns, with an error, when a signal must end this process. The
-/// caller can then restore the terminal before the exit, which is why SIGHUP and SIGTERM are caught even in
-/// the mode `Local`.
-pub(super) async fn forward(sender: &mpsc::Sender<ClientFrame>, mode: SignalMode) -> Endless {
+/// Catches the signals of `mode` from now on, and returns their numbers. SIGHUP and SIGTERM are caught even
+/// in the mode `Local`, so that the caller can restore the terminal before the exit.
+///
+/// # Errors
+/// If a handler cannot be installed.
+pub(super) fn catch(mode: SignalMode) -> std::io::Result<BoxStream<'static, i32>> {
     let mut handled = vec![SignalKind::hangup(), SignalKind::terminate()];
     // These signals keep their default effect on this process if they are not forwarded.
     if mode != SignalMode::Local {
@@ -40,13 +42,22 @@ pub(super) async fn forward(sender: &mpsc::Sender<ClientFrame>, mode: SignalMode
             SignalKind::user_defined2(),
         ]);
     }
-    // One stream with the numbers of all handled signals.
     let mut received = SelectAll::new();
     for kind in handled {
         let number = kind.as_raw_value();
         let receive = move |mut signal: Signal| async move { signal.recv().await.map(|()| (number, signal)) };
         received.push(unfold(signal(kind)?, receive).boxed());
     }
+    Ok(received.boxed())
+}
+
+/// Handles the caught signals according to `mode`. Only returns, with an error, when a signal must end this
+/// process.
+pub(super) async fn forward(
+    mut received: BoxStream<'static, i32>,
+    sender: &mpsc::Sender<ClientFrame>,
+    mode: SignalMode,
+) -> Endless {
     let mut interrupts = 0;
     while let Some(number) = received.next().await {
         let is_hangup = number == SignalKind::hangup().as_raw_value();
