@@ -13,6 +13,8 @@ use wharf_tests::{
 
 /// Option for strace that delays each sync of a file by 20 ms.
 const SLOW_SYNCS: &str = "fdatasync,fsync:delay_enter=20000";
+/// Delays each sync by 200 ms. In less time, a traced controller on a busy machine receives too few writes.
+const VERY_SLOW_SYNCS: &str = "fdatasync,fsync:delay_enter=200000";
 
 /// Write of a client, with the times of the system clock.
 #[derive(Clone, Copy, Debug)]
@@ -129,7 +131,7 @@ fn writes_are_synced_before_they_are_acknowledged() {
     println!("{WRITES} sequential writes: {sequential_syncs} syncs");
 
     // With a slow disk, writes that arrive during a sync share the next one.
-    let strace = attach(&cluster, 0, Some(SLOW_SYNCS));
+    let strace = attach(&cluster, 0, Some(VERY_SLOW_SYNCS));
     let times = write(&cluster, 0, CLIENTS, WRITES_PER_CLIENT);
     let calls = strace.stop();
     let parallel_syncs = find_syncs(&calls, &file, &times).len();
