@@ -1,4 +1,4 @@
-//! What a restore finds out about the lost cluster: the time of its state, and whether its context is in use.
+//! Finds the time of a lost cluster's state, and checks whether its context is the current one.
 
 use crate::{client::Client, contexts::Contexts, failure::Result};
 use wharf_proto::v1::{ClusterRepository, GetClusterRepositoryRequest, SavedCopy};

@@ -185,10 +185,8 @@ fn tasks_that_are_not_healthy_yet_are_announced_separately() {
     assert_eq!(announce("running"), (0, 1, 0));
 }
 
-#[test]
-fn a_starting_task_of_swarm_is_no_fallback() {
-    let (mut cluster, nodes) = start_cluster(1);
-    let mut web = ServiceSpec { docker_settings: "{}".to_owned(), ..ServiceSpec::default() };
+/// Applies the stack `shop`, whose only service `web` joins its network.
+fn apply_in_network(cluster: &mut TestCluster, mut web: ServiceSpec) {
     web.template.container.networks.insert("shop_back".to_owned(), NetworkUse::default());
     let spec = StackSpec {
         name: "shop".to_owned(),
@@ -197,6 +195,13 @@ fn a_starting_task_of_swarm_is_no_fallback() {
         ..StackSpec::default()
     };
     cluster.execute(Command::ApplyStack { spec, expected_version: None });
+}
+
+#[test]
+fn a_starting_task_of_swarm_is_no_fallback() {
+    let (mut cluster, nodes) = start_cluster(1);
+    let web = ServiceSpec { docker_settings: "{}".to_owned(), ..ServiceSpec::default() };
+    apply_in_network(&mut cluster, web);
     let task = cluster.place(nodes[0]);
     cluster.take_messages(nodes[0]);
     report_state(&mut cluster, nodes[0], task, "starting");
@@ -215,14 +220,7 @@ fn a_canary_with_data_serves_as_an_ordinary_task_while_no_slot_has_an_old_one() 
         let container = &mut web.template.container;
         image.clone_into(&mut container.image);
         container.mounts = vec![Mount { kind, target: "/data".to_owned(), read_only: false }];
-        container.networks.insert("shop_back".to_owned(), NetworkUse::default());
-        let spec = StackSpec {
-            name: "shop".to_owned(),
-            services: [("web".to_owned(), web)].into(),
-            networks: [("shop_back".to_owned(), NetworkSpec::default())].into(),
-            ..StackSpec::default()
-        };
-        cluster.execute(Command::ApplyStack { spec, expected_version: None });
+        apply_in_network(cluster, web);
     };
     let start = |cluster: &mut TestCluster, number: u32, template_version: u64| {
         let service = cluster.state.service_named(&ServiceName::new("shop", "web")).unwrap().id;
