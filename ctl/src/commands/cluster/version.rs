@@ -12,8 +12,6 @@ use wharf_proto::v1::{GetRequest, Kind};
 /// Longest time to wait for the cluster without `--timeout`. People and scripts expect this command to answer
 /// at once.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Longest time to wait for the leader, after another controller has answered.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Largest number of machines that are named for one version.
 const MAX_NAMED: usize = 5;
 
@@ -27,8 +25,10 @@ pub(crate) async fn print_versions<'a>(
     given_timeout: Option<Duration>,
 ) -> Result<()> {
     print_line(concat!("wharf ", env!("CARGO_PKG_VERSION")))?;
-    let read = async { read_versions(open_client()?).await };
-    let lines = timeout(given_timeout.unwrap_or(DEFAULT_TIMEOUT), read).await;
+    let limit = given_timeout.unwrap_or(DEFAULT_TIMEOUT);
+    // A missing leader must leave time for the answers of the other controllers.
+    let read = async { read_versions(open_client()?, limit / 3).await };
+    let lines = timeout(limit, read).await;
     match lines.unwrap_or_else(|_| Err(Failure::unreachable("no controller has answered in time"))) {
         Ok(lines) => lines.iter().try_for_each(|line| print_sentence(line)),
         Err(failure) => {
@@ -38,13 +38,13 @@ pub(crate) async fn print_versions<'a>(
     }
 }
 
-async fn read_versions(client: &Client) -> Result<Vec<String>> {
+async fn read_versions(client: &Client, leader_timeout: Duration) -> Result<Vec<String>> {
     // The versions matter most when the cluster has no leader, so any controller may answer (`stale`).
     let request = |kind| GetRequest { stale: true, ..list_request(kind) };
     let mut controllers = into_controllers(client.get(&request(Kind::Controller)).await?);
     // Only the leader hears from all other controllers.
     if controllers.iter().any(|controller| controller.version.is_empty())
-        && let Ok(Ok(of_leader)) = timeout(LEADER_TIMEOUT, client.get(&list_request(Kind::Controller))).await
+        && let Ok(Ok(of_leader)) = timeout(leader_timeout, client.get(&list_request(Kind::Controller))).await
     {
         controllers = into_controllers(of_leader);
     }
