@@ -40,6 +40,8 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
                 self.process_ready(ready);
             }
             self.apply_committed()?;
+            // Reads that arrived during a round which has just ended would otherwise wait for a tick.
+            self.reads.start(&mut self.raw);
             if !self.raw.has_ready() {
                 break;
             }

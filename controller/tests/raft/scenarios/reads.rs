@@ -62,6 +62,20 @@ fn a_response_to_a_read_from_before_a_restart_is_ignored() {
     sim.run_until("the read to succeed", |sim| sim.checker.observations().reads == 1);
 }
 
+#[test]
+fn a_read_that_arrives_during_a_round_needs_no_tick() {
+    for id in [1, 2] {
+        let mut sim = Sim::with_voters(3);
+        sim.run_round();
+        // The late response of a third member would start the next round, too.
+        sim.crash(3);
+        sim.read(id);
+        sim.read(id);
+        sim.run_until_idle();
+        assert_eq!(sim.checker.observations().reads, 2, "at replica {id}");
+    }
+}
+
 /// Reads at the leader, and returns the members that it asks.
 fn list_asked(sim: &mut Sim) -> Vec<u64> {
     sim.read(1);
