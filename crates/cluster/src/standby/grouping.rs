@@ -5,7 +5,7 @@
 use super::users::{find_lasting_user, stays_plain};
 use crate::{
     ids::NodeId,
-    model::{ServiceName, StandbyChange, Volume},
+    model::{Service, ServiceName, StandbyChange, Volume},
     state::State,
 };
 use std::{collections::BTreeSet, sync::Arc};
@@ -73,4 +73,19 @@ fn can_merge(state: &State, volumes: &[&Volume]) -> bool {
         || volumes.iter().filter_map(|volume| Some((*volume, &volume.standby.as_ref()?.order.unit)));
     let continued = members().min_by_key(|(volume, _)| volume.name.clone()).map(|(_, unit)| unit);
     members().all(|(volume, unit)| Some(unit) == continued || find_lasting_user(state, volume).is_none())
+}
+
+/// Returns whether a person has yet to choose the data of another volume of the unit that this one had before
+/// a recovery. An order without that other volume would make its node take it out of the store, and forget
+/// the epoch by which its copies are compared. Only a service that waits for that choice asks anybody for it.
+pub(super) fn awaits_other_choice(state: &State, volume: &Volume) -> bool {
+    let Some(order) = volume.standby_history.ended_order.as_deref() else { return false };
+    let is_waiting = |service: &&Service| {
+        !state.is_stopped(service) && state.tasks_of(service.id).any(|task| !task.is_final())
+    };
+    state.volumes().any(|other| {
+        other.find_ended_order().is_some_and(|ended| ended.unit == order.unit)
+            && state.check_writer_known(other).is_err()
+            && state.list_following_services(other).iter().any(is_waiting)
+    })
 }

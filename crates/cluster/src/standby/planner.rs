@@ -22,7 +22,7 @@ use super::{
     FENCE_TIME, LEASE, Report, Unit,
     arbiter::choose_arbiter_step,
     failover::{LostStores, check_room, find_failover_obstacle, find_max_age, is_loss_allowed},
-    grouping::regroup,
+    grouping::{awaits_other_choice, regroup},
     legacy::{BAD_COPY, mentions_bad_copy},
     limits::loses_quorum,
     users::{list_unfenced_starts, list_unfenced_tasks, select_stoppable},
@@ -173,6 +173,7 @@ impl Planner {
         // epoch. While a copy is known, its volumes do not leave either, because they would start empty.
         let may_change = |volume: &Volume| {
             self.may_end_epoch(state, volume, now)
+                && !awaits_other_choice(state, volume)
                 && volume.standby.as_ref().is_none_or(|record| {
                     let report = self.find_fresh(&record.order, Some(record.order.writer), now);
                     let is_leaving = || {

@@ -492,9 +492,10 @@ fn a_writer_that_has_missed_a_failover_gets_no_lease_after_a_recovery() {
         expect_doubt(&world, "wharf volume use shop_data");
 
         let (node, other) = if chooses_former { (former, writer) } else { (writer, former) };
-        for name in [DATA, LOGS] {
-            world.request(Command::UseVolume { name: name.to_owned(), node }).unwrap();
-        }
+        world.request(Command::UseVolume { name: DATA.to_owned(), node }).unwrap();
+        (0..3).for_each(|_| lead(&mut world, Duration::ZERO));
+        assert!(world.state.list_standby_units().is_empty(), "the unit is taken apart between two choices");
+        world.request(Command::UseVolume { name: LOGS.to_owned(), node }).unwrap();
         lead(&mut world, Duration::ZERO);
         assert!(judge(&world, other, DATA).is_some() && !is_home(&world.state, other, DATA));
         world.run_for(60_000);
