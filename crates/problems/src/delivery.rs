@@ -20,7 +20,7 @@ use wharf_proto::v1::{Problem, Remedy};
 use crate::{
     Kind, Severity,
     legacy::is_repetition,
-    points::DATA_IS_BACK,
+    points::{DATA_IS_BACK, mention_returned_data},
     problem::{advise, create_problem, offer_all_logs, offer_log},
     updates::append_sentence,
 };
@@ -129,7 +129,12 @@ fn offer_failed_log(state: &State, stack: &str, deployment: &Deployment) -> Opti
 /// Returns a problem if the automatic image update of a service does not work. `update` is the progress of
 /// that update.
 #[must_use]
-pub fn find_image_problem(service: &Service, update: &Assessment, now: Timestamp) -> Option<Problem> {
+pub fn find_image_problem(
+    state: &State,
+    service: &Service,
+    update: &Assessment,
+    now: Timestamp,
+) -> Option<Problem> {
     let name = service.name.to_string();
     let title = match update.stage {
         Stage::Failed => format!("The new image of {name} has failed"),
@@ -143,7 +148,7 @@ pub fn find_image_problem(service: &Service, update: &Assessment, now: Timestamp
     remedies.extend(update.remedy.iter().flat_map(convert_advice));
     let parts = [&*update.image, &*update.message];
     let reason = Vec::from_iter(parts.into_iter().filter(|part| !part.is_empty())).join("; ");
-    let problem =
+    let mut problem =
         create_problem(Kind::ImageUpdateFailing, &name, Severity::Warning, title, &reason, remedies);
     let stack = find_service_owner(&service.name, &service.spec).to_owned();
     // The service whose failure caused the rollback is a possible cause of this problem.
@@ -152,6 +157,7 @@ pub fn find_image_problem(service: &Service, update: &Assessment, now: Timestamp
         && let Some(rollout) = &service.rollout
     {
         dependencies.extend(rollout.find_failed_service().map(str::to_owned));
+        mention_returned_data(&mut problem, state, service);
     }
     Some(Problem { stack, service: name, since: update.since.0, dependencies, ..problem })
 }

@@ -73,12 +73,8 @@ pub fn explain_point(problem: &mut Problem, state: &State, service: &Service) {
     if !is_about_update {
         return;
     }
-    let mut changes = stack.list_changes(name).map(|(release, _)| release);
-    let Some(last) = changes.find(|release| release.origin != ReleaseOrigin::Restart) else { return };
-    let point = last.point.as_deref();
-    if point.is_some_and(|point| point.is_automatic() && point.taken.is_some() && !point.holds_versions()) {
-        append_sentence(problem, DATA_IS_BACK);
-    }
+    mention_returned_data(problem, state, service);
+    let Some(last) = find_last_change(stack, service) else { return };
     let mut undone = last.undoes.iter().filter_map(|number| stack.release(*number));
     let has_failed_point =
         |release: &&Release| release.point.as_ref().is_some_and(|point| !point.failure.is_empty());
@@ -96,6 +92,20 @@ pub fn explain_point(problem: &mut Problem, state: &State, service: &Service) {
         }
         Some(_) => {}
     }
+}
+
+/// Says that the data is back, if it has returned by itself with the last change of a service.
+pub(crate) fn mention_returned_data(problem: &mut Problem, state: &State, service: &Service) {
+    let last = state.stack(&service.name.stack).and_then(|stack| find_last_change(stack, service));
+    let point = last.and_then(|release| release.point.as_deref());
+    if point.is_some_and(|point| point.is_automatic() && point.taken.is_some() && !point.holds_versions()) {
+        append_sentence(problem, DATA_IS_BACK);
+    }
+}
+
+fn find_last_change<'a>(stack: &'a Stack, service: &'a Service) -> Option<&'a Release> {
+    let mut changes = stack.list_changes(&service.name.service).map(|(release, _)| release);
+    changes.find(|release| release.origin != ReleaseOrigin::Restart)
 }
 
 fn add_offer(

@@ -239,6 +239,15 @@ fn sort_problems(problems: &[Problem]) -> Vec<Problem> {
             let specific = disk.remedies.iter().filter(|remedy| remedy.kind() == RemedyKind::FreeSpace);
             cause.remedies.splice(0..0, specific.cloned());
         }
+        // A failed commit or image knows nothing about the data that its update has left behind.
+        if matches!(root.kind(), Some(Kind::CommitFailed | Kind::ImageUpdateFailing)) {
+            for (rank, remedy) in consequences.iter().flat_map(|own| own.remedies.iter().enumerate()) {
+                if remedy.kind() == RemedyKind::UndoRelease && !cause.remedies.contains(remedy) {
+                    let position = if rank == 0 { 0 } else { cause.remedies.len() };
+                    cause.remedies.insert(position, remedy.clone());
+                }
+            }
+        }
         let inherit = |problem: &Problem| Problem { planned: root.planned.clone(), ..problem.clone() };
         groups.push([cause].into_iter().chain(consequences.into_iter().map(inherit)).collect());
     }

@@ -141,7 +141,8 @@ pub(super) fn examine_service(
         state.awaits_admission(service).then(|| now.plus(ADMISSION_INTERVAL)),
         image_update.is_some().then(|| now.plus(IMAGE_INTERVAL)),
     ];
-    let of_image = image_update.and_then(|image_update| find_image_problem(service, &image_update, now));
+    let of_image =
+        image_update.and_then(|image_update| find_image_problem(state, service, &image_update, now));
     Examination {
         problems: problem.into_iter().chain(of_image).collect(),
         deadline: deadlines.into_iter().flatten().min(),

@@ -8,8 +8,10 @@ use wharf_problems::{
 };
 use wharf_proto::{
     display::format_running,
-    v1::{JobRun, Problem, Rollout, Schedule, Service, ServiceSpec, Task, service_spec::Mode},
+    remedies::RemedyKind,
+    v1::{JobRun, Problem, Remedy, Rollout, Schedule, Service, ServiceSpec, Task, service_spec::Mode},
 };
+use wharf_units::CommandLine;
 
 fn create_service() -> Service {
     Service { name: "shop/web".to_owned(), stack: "shop".to_owned(), desired: 1, ..Service::default() }
@@ -324,4 +326,26 @@ fn a_stopped_update_whose_tasks_run_by_now_advises_no_undo() {
         |age| find_service_problem(&service, &[create_task("running", 1, age, 0)], Timestamp(NOW)).unwrap();
     assert!(list_commands(&judge(1000))[0].starts_with("wharf rollout undo"));
     assert_eq!(list_commands(&judge(2 * MINUTE)), ["wharf restart shop/web"]);
+}
+
+#[test]
+fn a_failed_commit_or_image_names_the_return_that_its_update_offers() {
+    let command = CommandLine::wharf(["rollout", "undo", "shop", "--with-data"]);
+    let create = |kind: &str, name: &str| Problem {
+        id: format!("{kind}:{name}"),
+        kind: kind.to_owned(),
+        stack: "shop".to_owned(),
+        ..Problem::default()
+    };
+    let update = Problem {
+        service: "shop/db".to_owned(),
+        remedies: vec![Remedy::of_kind(RemedyKind::UndoRelease, "Return:", &command)],
+        ..create("update-stopped", "shop/db")
+    };
+    for cause in [create("commit-failed", "shop"), create("image-update-failing", "shop/db")] {
+        let remedies = vec![Remedy::new("Or:", &CommandLine::wharf(["get", "sources"]))];
+        let problems = list_at_once(&[update.clone(), Problem { remedies, ..cause.clone() }]);
+        assert_eq!(problems[1].cause, cause.id);
+        assert_eq!(list_commands(&problems[0]), ["wharf rollout undo shop --with-data", "wharf get sources"]);
+    }
 }
