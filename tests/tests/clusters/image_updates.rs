@@ -148,27 +148,46 @@ fn labels_count_after_an_admin_has_chosen_them(cluster: &Cluster) {
 #[test]
 fn a_failed_update_of_a_database_names_its_point_or_its_backup_before_the_earlier_image() {
     let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
-    for content in ["one", "bad", "badder"] {
+    for content in ["one", "bad", "badder", "baddest"] {
         import_busybox(&cluster, content);
     }
-    for name in ["web:stable", "db:1.0-ls9", "old:1"] {
-        publish(&cluster, "one", name);
-    }
+    publish(&cluster, "one", "db:1.0-ls9");
     fs::create_dir(cluster.path("backups")).expect("a directory can be created");
-    let stack =
-        create_stack(&cluster).replace("/version && exit", "/version && { rm /data/rows; true; } && exit");
+    // The other services would be admitted as soon as the database runs, before or after its failure.
+    let stack = create_stack(&cluster)
+        .replace("  web:\n", "  web:\n    profiles: [unused]\n")
+        .replace("  old:\n", "  old:\n    profiles: [unused]\n")
+        .replace("/version && exit", "/version && { rm /data/rows; true; } && exit")
+        + "networks:\n  default: {attachable: true}\n";
     cluster.apply(&stack);
     cluster.run_line("exec shop/db touch /data/rows");
+    // The node reports a first write after some seconds.
+    let image = format!("{}/busybox", cluster.registry_address());
+    cluster.wait_for_output(&format!("update shop/db --image {image}:bad --plan"), &["restore point"]);
+
+    // Within this time the failure is certain to be seen, and no client is admitted before.
+    cluster.apply(&stack.replace("update_config: {monitor: 1s}", "update_config: {monitor: 10m}"));
     publish(&cluster, "bad", "db:1.1-ls10");
+    let is_back = |status: &String| status.contains("The data from before the update is back");
+    wait_until("the return is named", 120, || cluster.read_status("shop"), is_back);
+    assert_eq!(read_content(&cluster, "shop/db"), "one");
+    cluster.run_line("exec shop/db test -e /data/rows");
+
+    // Nothing holds this client back, so the data does not return by itself.
+    cluster.apply(&stack);
+    cluster.run_line(&format!("run --detach --name client --network shop_default {image}:one sleep 1000"));
+    publish(&cluster, "badder", "db:1.2-ls11");
     let undo = "rollout undo shop --with-data";
     wait_until("the point is named", 120, || cluster.read_status("shop"), |status| status.contains(undo));
-    cluster.run_line(&format!("{undo} --yes"));
+    cluster.run_line("rollout undo shop/db --yes");
     assert_eq!(read_content(&cluster, "shop/db"), "one");
+    // The command waits for the data, although no service changes any more.
+    cluster.run_line(&format!("{undo} --yes"));
     cluster.run_line("exec shop/db test -e /data/rows");
 
     // Without a point, only the backup leads back.
     cluster.apply(&stack.replace("  db:\n", "  db:\n    x-wharf-restore-point: false\n"));
-    publish(&cluster, "badder", "db:1.2-ls11");
+    publish(&cluster, "baddest", "db:1.3-ls12");
     let restore = "volume restore shop_data --backup latest";
     let has_restore = |status: &String| status.contains(restore);
     let status = wait_until("the backup is named", 120, || cluster.read_status("shop"), has_restore);

@@ -102,7 +102,8 @@ impl<'a> Verdicts<'a> {
             for release in stack.releases.iter().filter(|release| earlier.is_current(stack, release)) {
                 // A failure that is not rolled back says nothing about the services that have started.
                 let has_failed = release.outcome() == Some(ReleaseOutcome::Failed);
-                let mut is_concerned = false;
+                // A return replaces the data of services that it does not change.
+                let mut is_concerned = release.data_return.is_some() && release.services.is_empty();
                 for change in release.services.iter().filter(|change| is_selected(&change.name)) {
                     let has_started = matches!(change.progress(), Some(Progress::Started | Progress::Done));
                     is_concerned |= !(has_failed && (has_started || change.superseded));
@@ -128,6 +129,14 @@ impl<'a> Verdicts<'a> {
         let stacks = self.releases.iter().flat_map(|(stack, _)| &stack.releases);
         let mut open = stacks.filter(|release| release.outcome() == Some(ReleaseOutcome::Open));
         open.find_map(|release| release.point.as_ref()?.describe_step(release.data_return.is_some()))
+    }
+
+    /// Returns whether a return that changes no service has yet to start them on the earlier data. No
+    /// verdict on a service would show that.
+    pub(super) fn awaits_returned_data(&self) -> bool {
+        self.releases.iter().any(|(_, release)| {
+            release.services.is_empty() && release.point.as_ref().is_some_and(|point| !point.step.is_empty())
+        })
     }
 
     /// Returns the number of the release in which a service has failed before the command, if it has not
