@@ -36,7 +36,9 @@ pub(super) fn reconcile(context: &Context<'_>, changes: &mut ReconciliationBuild
         Some(running) => reconcile_running(context, running, due, changes),
         None => {
             stop_tasks(context, changes);
-            if let Some(due) = due {
+            // A slot with a wanted task would get no new one. The stop causes another reconciliation.
+            let is_free = !context.state.tasks_of(context.service.id).any(|task| task.is_wanted());
+            if let Some(due) = due.filter(|_| is_free) {
                 start(context, due, changes);
             }
         }

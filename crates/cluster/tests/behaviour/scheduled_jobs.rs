@@ -279,6 +279,20 @@ fn a_service_that_gets_a_schedule_stops_and_needs_the_fifth_level() {
     );
 }
 
+#[test]
+fn a_run_replaces_the_previous_one_although_a_command_is_lost() {
+    let mut world = start_with(every_minute("slow:1", Overlap::Replace));
+    world.run_for(MINUTE);
+    world.now = Timestamp((world.now.0 / MINUTE + 1) * MINUTE);
+    world.orchestrate(&Scope::All);
+    let commands = reconcile(&world.state, &Scope::All, world.now, &world.limits).commands;
+    for command in commands.into_iter().filter(|command| !matches!(command, Command::SetDesired { .. })) {
+        world.propose(command).unwrap();
+    }
+    world.run_for(0);
+    assert_eq!(list_states(&world), [Replaced, Running]);
+}
+
 /// Counts how often the log has handled each due time, and how many tasks it has created.
 fn count_in_log(world: &World) -> (BTreeMap<Timestamp, Vec<ExecutionState>>, usize) {
     let mut state = State::default();
