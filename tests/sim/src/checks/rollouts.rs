@@ -106,14 +106,19 @@ pub fn check_batches(state: &State, commands: &[Command], now: Timestamp) -> Che
         let monitored = state.slots_of(id).filter(|(_, tasks)| {
             let new: Vec<_> = tasks.iter().filter(|task| is_of_rollout(service, task)).collect();
             let first_start = new.iter().filter_map(|task| task.status.running).min();
-            // A slot that waits for a node does not count, unless it still runs its previous task.
+            // A slot that waits for a node does not count, unless it still runs its previous task and could
+            // use any node.
             let is_empty = !tasks.iter().any(|task| task.is_wanted() && !is_of_rollout(service, task));
             let awaits_node = |task: &Task| {
                 let blocking =
                     state.find_blocking_task(task.into()).and_then(|other| state.node(other.node?));
                 let is_waiting =
                     task.node.is_none() || blocking.is_some_and(|node| node.status.state == NodeState::Down);
-                is_empty && is_waiting && !state.has_yielding_predecessor(task)
+                if is_empty {
+                    is_waiting && !state.has_yielding_predecessor(task)
+                } else {
+                    is_rejected_by_only_node(state, service, task)
+                }
             };
             new.iter().any(|task| task.is_wanted() && !stopped.contains(&task.id) && !awaits_node(task))
                 && !new.iter().any(|task| task.is_final())
@@ -125,6 +130,15 @@ pub fn check_batches(state: &State, commands: &[Command], now: Timestamp) -> Che
         })?;
     }
     Ok(())
+}
+
+/// Returns whether a task has no node because the one with its data cannot take it.
+fn is_rejected_by_only_node(state: &State, service: &Service, task: &Task) -> bool {
+    let mounts = state.list_data_mounts(&service.name, &service.spec.template.container, task.slot);
+    let mut records = mounts.iter().filter_map(|mount| state.find_data(&mount.data));
+    task.status.state == TaskState::Pending
+        && !service.waits.contains(&task.template_version)
+        && records.any(|record| record.list_homes().next().is_some())
 }
 
 /// Returns whether the service's current rollout has created a task.
