@@ -6,7 +6,8 @@
 
 use super::{
     context::{Context, SlotTasks},
-    job,
+    global, job,
+    node_trouble::has_caused_end,
     reconciliation::ReconciliationBuilder,
     restart::ended_by_itself,
     unreplaced_tasks::{describe_end, find_lasting_failure},
@@ -14,11 +15,14 @@ use super::{
 use crate::{
     command::{Command, ProgressReport},
     ids::{TaskId, Timestamp},
-    model::{FailureAction, HealthTest, Mode, Progress, RestartCondition, Service, Task, TaskState},
+    model::{
+        FailureAction, HealthTest, Mode, NodeState, Progress, RestartCondition, Service, Slot, Task,
+        TaskState,
+    },
     releases::plan_failure,
     state::{State, dependency::is_one_shot},
 };
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 /// Time after which a rollback is planned again, in case the state machine has found its plan outdated.
 const REPLAN_DELAY: Duration = Duration::from_secs(1);
@@ -209,11 +213,19 @@ fn judge_slots(context: &Context<'_>, trusts_checks: bool) -> Verdict {
     let mut has_ended_tasks = false;
     let mut times: Vec<Timestamp> = Vec::new();
     let mut overdue = None;
+    let mut unrepeated = None;
     for slot in context.slots() {
         let proof = slot.tasks.iter().filter_map(|task| find_proof(task)).min();
         if proof.is_some_and(|proof| proof <= now) {
             working += 1;
             continue;
+        }
+        if let Some(task) = find_unrepeated_failure(context, &slot) {
+            // A server has no use for this node any more, but the work of a job stays undone.
+            if !must_end {
+                continue;
+            }
+            unrepeated = Some(task);
         }
         has_open_slots |= is_open(&slot);
         has_ended_tasks |= slot.tasks.iter().any(|task| task.is_final());
@@ -249,8 +261,20 @@ fn judge_slots(context: &Context<'_>, trusts_checks: bool) -> Verdict {
     let started = context.rollout_start(service.template_version);
     let is_recent = |task: &Task| is_new(context, task) && (spec.mode.is_job() || task.created >= started);
     let failed = if has_ended_tasks { find_lasting_failure(state, service) } else { None };
-    match failed.filter(|task| is_recent(task)) {
+    match failed.filter(|task| is_recent(task)).or(unrepeated.filter(|task| is_recent(task))) {
         Some(task) => Verdict::Failed(describe_end(state, task)),
         None => Verdict::Pending(times.into_iter().min()),
     }
+}
+
+/// Returns the last failure in a node's slot, if the node gets no further attempt, as after a drain.
+fn find_unrepeated_failure<'a>(context: &Context<'_>, slot: &SlotTasks<'a>) -> Option<&'a Arc<Task>> {
+    let Slot::Node(node) = slot.slot else { return None };
+    // After an election, the nodes are unknown for a moment.
+    let node = context.state.node(node).filter(|node| node.status.state != NodeState::Unknown)?;
+    if slot.tasks.iter().any(|task| !task.is_final()) || global::can_get_task(context, node) {
+        return None;
+    }
+    let has_failed = |task: &Task| ended_by_itself(task) && !has_caused_end(context, task);
+    slot.tasks.iter().copied().rfind(|task| is_new(context, task) && has_failed(task))
 }

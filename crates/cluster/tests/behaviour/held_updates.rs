@@ -10,7 +10,10 @@ use crate::{
 };
 use wharf_cluster::{
     command::Command,
-    model::{Availability, FailureAction, Mode, Order, PortMode, ReleaseOutcome, ServiceSpec, Slot, Task},
+    model::{
+        Availability, FailureAction, Mode, Order, PortMode, ReleaseOutcome, ServiceSpec, Slot, Task,
+        TaskState,
+    },
     orchestrator::Scope,
     preview::{Fate, plan_drain, preview_drain},
     scheduler::explain_no_eligible_node,
@@ -195,4 +198,65 @@ fn a_global_job_that_loses_its_only_node_to_a_drain_runs_when_the_node_is_back()
     set_availability(&mut world, 0, Availability::Active);
     world.run_for(60_000);
     assert_eq!(find_last_outcome(&world), Some(ReleaseOutcome::Good));
+}
+
+/// Lets the new task on the first node fail, and drains that node before the task's next attempt.
+fn fail_before_drain(world: &mut World) {
+    while world.running_images(WEB) != ["web:2"; 2] {
+        assert!(world.run_round(), "the new tasks start");
+    }
+    for task in world.running(WEB) {
+        let node = task.node.unwrap();
+        let is_first = node == world.node(0);
+        let agent = world.agents.get_mut(&node).unwrap();
+        if is_first {
+            agent.fail(task.id, world.now);
+        } else if world.state.service(task.service).unwrap().spec.mode.is_job() {
+            agent.set_state(task.id, TaskState::Complete, world.now);
+        }
+    }
+    world.deliver_reports();
+    set_availability(world, 0, Availability::Drained);
+    world.run_for(60_000);
+}
+
+#[test]
+fn the_update_of_a_global_job_fails_if_a_failed_task_cannot_be_repeated_on_its_node() {
+    let create = |image| modify(global(image), |spec| spec.mode = Mode::GlobalJob);
+    let mut world = World::at_newest_level(2);
+    deploy(&mut world, create("job:1"));
+    world.apply("shop", vec![("web", create("web:2"))]).unwrap();
+    fail_before_drain(&mut world);
+    let rollout = world.service(WEB).rollout.as_ref().unwrap();
+    assert!(!rollout.state.is_active() && rollout.message.contains("failed: exit code 1"), "{rollout:?}");
+}
+
+#[test]
+fn a_new_global_service_does_not_wait_for_a_drained_node_on_which_it_has_failed() {
+    let mut world = World::at_newest_level(2);
+    world.apply("shop", vec![("web", global("web:2"))]).unwrap();
+    fail_before_drain(&mut world);
+    assert_eq!(find_last_outcome(&world), Some(ReleaseOutcome::Good));
+}
+
+#[test]
+fn a_rollback_goes_on_after_a_lost_task_of_its_version_has_returned() {
+    let create = |image| {
+        modify(with_own_volumes(replicated(image, 3)), |spec| {
+            spec.update = update_config(1, Order::StopFirst, FailureAction::Pause);
+            spec.rollback = spec.update.clone();
+        })
+    };
+    let mut world = World::at_newest_level(3);
+    deploy(&mut world, create("web:1"));
+    let node = world.running(WEB)[0].node.unwrap();
+    world.lose_node(node);
+    world.run_for(1_000);
+    deploy(&mut world, create("web:2"));
+    world.request(Command::UndoRollout { service: WEB.parse().unwrap(), to: None }).unwrap();
+    world.run_round();
+    world.return_node(node);
+    world.run_for(600_000);
+    assert_eq!(world.running_images(WEB), ["web:1"; 3]);
+    assert!(!world.service(WEB).rollout.as_ref().unwrap().state.is_active());
 }

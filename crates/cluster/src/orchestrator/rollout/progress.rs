@@ -145,7 +145,13 @@ fn find_unfinished_batch(context: &Context<'_>, reconciled: &ReconciledSlot<'_>)
     if new_tasks.is_empty() || has_ended_task || new_tasks.iter().any(|task| is_overdue(context, task)) {
         return None;
     }
-    let first_start = new_tasks.iter().filter_map(|task| task.status.running).min();
+    // A lost task that fits the template may return before its successor runs, and take the slot back.
+    let find_returned_start = || {
+        let returned = reconciled.slot.wanted().find(|task| context.current.contains(task))?;
+        returned.status.running.filter(|_| !new_tasks.iter().any(|task| task.is_wanted()))
+    };
+    let first_start =
+        new_tasks.iter().filter_map(|task| task.status.running).min().or_else(find_returned_start);
     let until = first_start.map(|running| running.plus(context.update_config().batch_time()));
     until.is_none_or(|until| until > context.now).then_some(SlotProgress::InProgress { until })
 }
