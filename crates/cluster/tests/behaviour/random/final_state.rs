@@ -46,6 +46,7 @@ pub fn check(world: &mut World) {
         let is_waiting = has_unmet_dependency
             || !service.unplaced.is_empty()
             || awaits_node
+            || has_blocked_task(&world.state, service)
             || lacks_matching_node(&world.state, service);
         let tasks = || Vec::from_iter(world.state.tasks_of(service.id));
         assert!(!is_updating || is_waiting, "the rollout does not end: {:?} of {service:?}", tasks());
@@ -72,6 +73,19 @@ fn may_write(state: &State, service: &Service, task: &Task) -> bool {
     let node = task.node.and_then(|node| state.node(node));
     service.writes_data(task.template_version)
         && node.is_some_and(|node| node.status.state == NodeState::Down)
+}
+
+fn has_blocked_task(state: &State, service: &Service) -> bool {
+    state.tasks_of(service.id).any(|task| task.is_wanted() && awaits_held_update(state, task))
+}
+
+/// Returns true if a task waits for one that stays in its slot, or on its data, while an update cannot go on.
+fn awaits_held_update(state: &State, task: &Task) -> bool {
+    let blocking = state.find_blocking_task(task.into()).and_then(|other| state.service(other.service));
+    blocking.is_some_and(|service| {
+        service.unplaced.contains_key(&service.template_version)
+            || (service.id != task.service && dependency::find_unmet(state, service).is_some())
+    })
 }
 
 /// Checks that a service has the tasks that its spec declares, or a reason why some are missing.
@@ -111,7 +125,8 @@ fn check_service(state: &State, service: &Service) {
                     assert!(is_kept || check_placement_rules(candidate, node) == Ok(()), "{task:?}");
                     assert_ne!(node.availability, Availability::Drained, "{task:?}");
                     let is_running = task.status.state == TaskState::Running;
-                    assert!(is_running || may_write(state, service, task), "{task:?}");
+                    let may_wait = may_write(state, service, task) || awaits_held_update(state, task);
+                    assert!(is_running || may_wait, "{task:?}");
                 }
             }
         }
@@ -142,8 +157,8 @@ fn check_service(state: &State, service: &Service) {
         Mode::ReplicatedJob { completions, .. } => {
             for number in 1..=completions {
                 let tasks = slots.get(&Slot::Replica(number)).map_or(&[][..], Vec::as_slice);
-                // A task without a node delays the tasks after it.
-                let is_waiting = !service.unplaced.is_empty();
+                // A task that cannot start delays the tasks after it.
+                let is_waiting = !service.unplaced.is_empty() || has_blocked_task(state, service);
                 assert!(
                     is_waiting || has_completed(tasks) || may_stay_empty(service, tasks),
                     "{number} {slots:#?}"
@@ -154,7 +169,9 @@ fn check_service(state: &State, service: &Service) {
         Mode::GlobalJob => {
             for id in find_eligible_nodes(state, service) {
                 let tasks = slots.get(&Slot::Node(id)).expect("every eligible node has a slot");
-                let is_waiting = tasks.iter().any(|task| task.is_wanted() && task.node.is_none());
+                let is_waiting = tasks
+                    .iter()
+                    .any(|task| task.is_wanted() && (task.node.is_none() || awaits_held_update(state, task)));
                 assert!(is_waiting || has_completed(tasks) || may_stay_empty(service, tasks), "{tasks:#?}");
             }
         }
