@@ -197,6 +197,6 @@ impl Locations<'_> {
         };
         let is_done = |task: &Task| user.spec.mode.is_job() && task.status.state == TaskState::Complete;
         let mut tasks = self.state.slot_tasks(user.id, slot);
-        has_slot && !tasks.any(|task| load.tasks.contains(&task.id) || is_done(task))
+        has_slot && !tasks.any(|task| load.has_reserved_for(task.id) || is_done(task))
     }
 }

@@ -60,9 +60,8 @@ pub(super) struct ChangesWhileWaiting<'a> {
 
 impl NodeEntry<'_> {
     fn add_expected_task(&mut self, task: TaskId, service: ServiceId, template: &TaskTemplate) {
-        // The task is added with an empty template, so it counts for spreading but takes no capacity. Its
-        // reservations go to `expected`, which only counts for the rank of the node.
-        self.load.to_mut().add_task(task, service, &TaskTemplate::default());
+        // Its reservations go to `expected`, which only counts for the rank of the node.
+        self.load.to_mut().add_expected_task(task, service);
         add_reservation(&mut self.expected, template.resources.reservations);
     }
 

@@ -23,6 +23,8 @@ pub struct NodeLoad {
     networks: OrdMap<String, u32>,
     /// Live tasks that were asked to stop.
     stopping: OrdSet<TaskId>,
+    /// Tasks that the scheduler only expects here. Their reservations are not included.
+    expected: OrdSet<TaskId>,
     /// Live tasks with reserved devices.
     device_allocations: OrdMap<TaskId, Arc<Allocation>>,
     /// Thousandths of each device that live tasks have reserved. Unused devices are missing.
@@ -105,6 +107,17 @@ impl NodeLoad {
             self.join(network);
         }
         self.services.entry(service).or_default().live += 1;
+    }
+
+    /// Adds a task that counts for spreading, but takes no capacity.
+    pub(crate) fn add_expected_task(&mut self, task: TaskId, service: ServiceId) {
+        self.add_task(task, service, &TaskTemplate::default());
+        self.expected.insert(task);
+    }
+
+    /// Returns whether the reservations of a task are included.
+    pub(crate) fn has_reserved_for(&self, task: TaskId) -> bool {
+        self.tasks.contains(&task) && !self.expected.contains(&task)
     }
 
     /// Reserves the devices of a task until the task is removed.

@@ -6,14 +6,14 @@ use crate::{
     scale_down::with_own_volumes,
     world::{
         World,
-        spec::{global, modify, replicated, volume_mount},
+        spec::{global, job, modify, replicated, volume_mount},
     },
 };
 use std::collections::BTreeMap;
 use wharf_cluster::{
     command::Command,
     ids::{Millis, NodeId, TaskId},
-    model::{Condition, DataFinding, Dependency, Order, ServiceSpec, Task},
+    model::{Condition, DataFinding, Dependency, Mode, Order, ServiceSpec, Task, TaskState},
 };
 
 /// Returns the spec with tasks that use the network namespaces of service `vpn`.
@@ -267,4 +267,22 @@ fn a_pair_keeps_the_slot_in_which_one_of_them_has_data() {
         scale(&mut world, &["shop/vpn", "shop/app"], 1);
         assert_eq!(settle(&mut world), [[2], [2]], "{has_owner_data}");
     }
+}
+
+#[test]
+fn a_task_that_waits_for_its_namespaces_keeps_its_memory_when_more_owners_come() {
+    let reserve = |spec, memory| modify(spec, |spec| spec.template.resources.reservations.memory = memory);
+    let mut world = World::at_newest_level(3);
+    world.limits.max_creations = 2;
+    let user = join_vpn_network(reserve(job("job", 1, 2), 400));
+    let services = vec![
+        ("agent", global("web:1")),
+        ("each", reserve(ServiceSpec { mode: Mode::GlobalJob, ..job("job", 0, 0) }, 100)),
+        ("job", user),
+        ("vpn", reserve(replicated("vpn:1", 4), 100)),
+    ];
+    world.apply("shop", services).unwrap();
+    // The world checks that the state machine accepts each placement.
+    world.run_until_idle();
+    assert_eq!(world.tasks("shop/job")[0].status.state, TaskState::Complete);
 }

@@ -84,7 +84,10 @@ fn awaits_held_update(state: &State, task: &Task) -> bool {
     let blocking = state.find_blocking_task(task.into()).and_then(|other| state.service(other.service));
     blocking.is_some_and(|service| {
         service.unplaced.contains_key(&service.template_version)
-            || (service.id != task.service && dependency::find_unmet(state, service).is_some())
+            || (service.id != task.service
+                && (service.is_paused()
+                    || lacks_matching_node(state, service)
+                    || dependency::find_unmet(state, service).is_some()))
     })
 }
 
