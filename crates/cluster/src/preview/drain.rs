@@ -8,6 +8,7 @@ use super::{
 };
 use crate::{
     command::Command,
+    current_tasks::CurrentTasks,
     ids::{NodeId, ServiceId},
     model::{Availability, Service, ServiceName, Task, TaskState},
     state::{Rejection, State},
@@ -93,13 +94,22 @@ fn find_impact(after: &State, service: &Service, node: NodeId) -> Option<DrainIm
         .tasks_of(service.id)
         .filter(|task| task.node == Some(node) && after.is_interrupted(task))
         .count();
+    // A job that has completed on the other nodes needs no running task.
+    let has_completed = || {
+        let current = CurrentTasks::new(after, service);
+        let is_complete =
+            |task: &Arc<Task>| task.status.state == TaskState::Complete && current.contains(task);
+        service.spec.mode.is_job() && after.tasks_of(service.id).any(is_complete)
+    };
     let (lost_tasks, reason) = match service.unplaced.values().next() {
         Some(reason) if unplaced > 0 => (unplaced, reason.to_string()),
         // Standalone containers stay on a drained node.
         _ if service.is_standalone() => return None,
         _ if service.is_run() => (1, "runs are never moved to another node".to_owned()),
         _ if interrupted > 0 => (interrupted, NO_SECOND_START.to_owned()),
-        _ if service.spec.mode.is_global() && running == 0 => (1, "no other suitable node".to_owned()),
+        _ if service.spec.mode.is_global() && running == 0 && !has_completed() => {
+            (1, "no other suitable node".to_owned())
+        }
         // The service continues on other nodes.
         _ => return None,
     };

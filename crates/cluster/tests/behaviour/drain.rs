@@ -8,7 +8,7 @@ use crate::world::{
 use wharf_cluster::{
     command::Command,
     ids::NodeId,
-    model::{Availability, FailureAction, Order, RestartCondition, ServiceSpec, TaskState},
+    model::{Availability, FailureAction, Mode, Order, RestartCondition, ServiceSpec, TaskState},
     preview::{
         DrainPlan, Fate, OutageCause, Pace, PlannedMove, list_drain_outages, list_possible_outages,
         plan_drain, preview_drain,
@@ -205,6 +205,22 @@ fn unused_volumes_and_those_of_global_services_do_not_move() {
     world.run_until_idle();
     assert!(["data", "logs"].iter().all(|name| world.state.volume(name).unwrap().data.is_on(from)));
     assert_eq!(plan_drain(&world.state, from, true).unwrap().moves, []);
+}
+
+#[test]
+fn a_global_job_that_has_completed_on_another_node_is_not_listed() {
+    let mut world = World::at_newest_level(2);
+    let job = modify(global("web:1"), |spec| {
+        spec.mode = Mode::GlobalJob;
+        spec.template.restart.condition = RestartCondition::OnFailure;
+    });
+    world.apply("shop", vec![("job", job)]).unwrap();
+    world.run_until_idle();
+    let [done, busy] = [0, 1].map(|index| world.running("shop/job")[index].clone());
+    world.agents.get_mut(&done.node.unwrap()).unwrap().set_state(done.id, TaskState::Complete, world.now);
+    world.deliver_reports();
+    world.run_until_idle();
+    assert_eq!(preview_drain(&world.state, busy.node.unwrap()).unwrap(), []);
 }
 
 #[test]
