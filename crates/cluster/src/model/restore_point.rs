@@ -195,6 +195,8 @@ pub enum ReturnObstacle {
     ClientsAdmitted,
     /// The cluster's state is from a backup, and may lack later steps.
     Recovered,
+    /// The release takes another one back.
+    IsUndo,
 }
 
 impl fmt::Display for ReturnObstacle {
@@ -217,6 +219,7 @@ impl fmt::Display for ReturnObstacle {
             ReturnObstacle::Moved(data) => write!(f, "{data} has been moved or restored"),
             ReturnObstacle::ClientsAdmitted => f.write_str("clients may have written since the update"),
             ReturnObstacle::Recovered => f.write_str("the cluster was recovered during the update"),
+            ReturnObstacle::IsUndo => f.write_str("the cluster never rolls an undo back"),
         }
     }
 }

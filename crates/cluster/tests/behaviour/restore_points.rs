@@ -20,7 +20,7 @@ use wharf_cluster::{
         ChoreKind, KEPT_POINTS, MAX_HOST_PATH_BYTES, POINT_LIFETIME, explain_wait, find_return_offer,
         list_chores, plan_return, preview_point, report,
     },
-    releases::{plan_stack_acceptance, plan_stack_undo},
+    releases::{plan_service_undo, plan_stack_acceptance, plan_stack_undo},
     routing::list_route_ports,
 };
 
@@ -399,6 +399,35 @@ fn points_expire_by_number_and_by_age_and_keep_their_releases_until_then() {
     assert_eq!(list_chores(&world.state, world.now), []);
     let chores = list_chores(&world.state, world.now.plus(POINT_LIFETIME));
     assert_eq!(Vec::from_iter(chores.iter().map(|chore| chore.kind)), [ChoreKind::Expire; KEPT_POINTS]);
+}
+
+#[test]
+fn failed_attempts_that_a_user_undoes_do_not_replace_the_points_of_good_updates() {
+    let create = |image: &str| edit(create_wiki(image), "app", |spec| spec.rollback_hints.is_default = false);
+    let mut world = create_world(1);
+    for version in 1..=KEPT_POINTS + 1 {
+        apply(&mut world, create(&format!("wiki:{version}")));
+    }
+    let list_kept = |world: &World| {
+        let kept = get_stack(world).list_points().filter(|(_, point)| point.is_kept());
+        BTreeSet::from_iter(kept.map(|(release, _)| release.number))
+    };
+    let good = list_kept(&world);
+    assert_eq!(good.len(), KEPT_POINTS);
+    for attempt in 0..=KEPT_POINTS {
+        apply(&mut world, create(&format!("failing:{attempt}")));
+        let failed = get_stack(&world).version;
+        let undo = plan_service_undo(&world.state, &ServiceName::new("shop", "app"), None).unwrap();
+        world.request(Command::RollBack { rollback: Box::new(undo) }).unwrap();
+        assert_eq!(get_point(&world).obstacle, Some(ReturnObstacle::IsUndo));
+        world.run_for(MINUTE);
+        let plan = plan_return(&world.state, "shop", None).unwrap();
+        assert_eq!(plan.rollback.restores, Some(failed));
+        world.request(Command::RollBack { rollback: Box::new(plan.rollback) }).unwrap();
+        world.run_for(MINUTE);
+        assert!(list_kept(&world).is_superset(&good), "attempt {attempt} leaves {:?}", list_kept(&world));
+    }
+    assert_eq!(list_kept(&world).len(), 3 * KEPT_POINTS);
 }
 
 fn rename_app(mut spec: StackSpec) -> StackSpec {

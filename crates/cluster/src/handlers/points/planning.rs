@@ -233,6 +233,9 @@ impl<'a> Plan<'a> {
             let is_stopped = graph.list(&changed).into_iter().all(is_idle);
             return Some(if is_stopped { ReturnObstacle::NotRunning } else { ReturnObstacle::NoOutage });
         }
+        if self.release.origin.is_return() {
+            return Some(ReturnObstacle::IsUndo);
+        }
         if !graph.list(&changed).into_iter().all(|service| self.is_rolled_back(service)) {
             return Some(ReturnObstacle::NotWanted);
         }
@@ -299,10 +302,8 @@ impl<'a> Plan<'a> {
         let spec = &service.spec;
         let is_default = spec.rollback_hints.is_default && spec.update.failure_action == FailureAction::Pause;
         self.state.follows_compose(service)
-            && match self.release.origin {
-                ReleaseOrigin::Commit | ReleaseOrigin::Image => true,
-                ReleaseOrigin::Undo | ReleaseOrigin::Rollback => false,
-                _ => is_default || spec.update.failure_action == FailureAction::Rollback,
-            }
+            && (matches!(self.release.origin, ReleaseOrigin::Commit | ReleaseOrigin::Image)
+                || is_default
+                || spec.update.failure_action == FailureAction::Rollback)
     }
 }

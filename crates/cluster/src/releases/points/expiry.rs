@@ -2,14 +2,14 @@
 
 use crate::{
     ids::Timestamp,
-    model::{PointStep, Release, ReleaseOutcome, RestorePoint, Stack},
+    model::{PointStep, Progress, Release, ReleaseOrigin, ReleaseOutcome, RestorePoint, Stack},
     state::State,
 };
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 /// Time for which a point stays.
 pub const POINT_LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600);
-/// Number of points that a stack keeps of its updates, and of the returns of its users.
+/// Number of points that a stack keeps of its updates, of the returns of its users, and of undone attempts.
 pub const KEPT_POINTS: usize = 3;
 
 /// Work on a point that is not in progress.
@@ -39,6 +39,8 @@ pub enum ChoreKind {
 enum Group {
     Update,
     Return,
+    /// An update that a user has taken back before it worked, or the undo of such an update.
+    UndoneAttempt,
     FailedUpdate,
     /// Its data may be half migrated, so it must not push out the point of the first attempt.
     FailedRetry,
@@ -47,9 +49,13 @@ enum Group {
 
 impl Group {
     fn of(release: &Release, point: &RestorePoint) -> Self {
+        let has_worked = release.services.values().all(|change| change.progress == Progress::Done);
+        let undoes_failure = release.origin == ReleaseOrigin::Undo && point.follows_failure;
         match release.outcome {
             _ if point.is_automatic() => Group::FailedData,
             _ if point.restores.is_some() => Group::Return,
+            ReleaseOutcome::Undone if !has_worked => Group::UndoneAttempt,
+            ReleaseOutcome::Good | ReleaseOutcome::Undone if undoes_failure => Group::UndoneAttempt,
             ReleaseOutcome::Good | ReleaseOutcome::Undone => Group::Update,
             _ if point.follows_failure => Group::FailedRetry,
             _ => Group::FailedUpdate,
@@ -57,7 +63,7 @@ impl Group {
     }
 
     fn find_limit(self) -> usize {
-        if matches!(self, Group::Update | Group::Return) { KEPT_POINTS } else { 1 }
+        if matches!(self, Group::Update | Group::Return | Group::UndoneAttempt) { KEPT_POINTS } else { 1 }
     }
 }
 
