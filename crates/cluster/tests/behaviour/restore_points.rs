@@ -514,3 +514,28 @@ fn only_every_second_return_leads_to_the_later_version() {
         assert_eq!(get_stack(&world).is_redone("app"), is_redone);
     }
 }
+
+#[test]
+fn the_default_return_takes_an_undo_back_only_if_that_has_failed() {
+    for has_failed in [false, true] {
+        let mut world = start_wiki(1);
+        apply(&mut world, create_wiki("wiki:2"));
+        let undo = plan_service_undo(&world.state, &ServiceName::new("shop", "app"), None).unwrap();
+        world.request(Command::RollBack { rollback: Box::new(undo) }).unwrap();
+        while world.running_images("shop/app") != ["wiki:1"] {
+            assert!(world.run_round(), "the earlier version starts");
+        }
+        if has_failed {
+            let (task, node) = (world.running("shop/app")[0].id, world.node(0));
+            world.agents.get_mut(&node).unwrap().fail(task, world.now);
+            world.deliver_reports();
+            while list_outcomes(&world).last() != Some(&ReleaseOutcome::Failed) {
+                assert!(world.run_round(), "the undo fails");
+            }
+        } else {
+            world.run_for(MINUTE);
+        }
+        let planned = plan_return(&world.state, "shop", None).ok();
+        assert_eq!(planned.map(|plan| (plan.to, plan.rollback.restores)), has_failed.then_some((2, Some(3))));
+    }
+}
