@@ -95,6 +95,8 @@ pub struct Status {
     pub release: Option<Release>,
     /// On a writer, the time at which it was last about to complete a round.
     pub lease_required_at: Option<Duration>,
+    /// On a writer, the time at which it last accepted a release.
+    pub released_at: Option<Duration>,
     /// Time until which new tasks wait for the first comparison with the standby's copy.
     pub unchecked_until: Option<Duration>,
     /// On a writer, the volumes that should be in the store, and were not found there.

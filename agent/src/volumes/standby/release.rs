@@ -12,12 +12,13 @@
 //! ```
 //!
 //! The writer needs a lease again before it completes its next round, which gives the standby its right to
-//! take over back.
+//! take over back. A round that has begun before the release is given up instead.
 
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use tokio::time::{sleep, timeout};
+use wharf_runtime::lease::read_clock;
 use wharf_standby::{Release, Role};
 
 use super::unit::Unit;
@@ -54,8 +55,13 @@ impl Unit {
     pub(super) async fn accept_release(&self, epoch: u64, sent_at: Duration) -> Result<()> {
         let change = self.change(|record| {
             // The answer may be late, and the next agent of the standby may have stored a round since.
-            let is_latest = self.status.lock().lease_required_at.is_none_or(|time| time < sent_at);
-            is_latest && record.member.accept_release(epoch)
+            let mut status = self.status.lock();
+            let is_latest = status.lease_required_at.is_none_or(|time| time < sent_at);
+            let is_accepted = is_latest && record.member.accept_release(epoch);
+            if is_accepted {
+                status.released_at = Some(read_clock());
+            }
+            is_accepted
         });
         ensure!(change.await?, "its release is out of date");
         Ok(())
@@ -94,12 +100,12 @@ impl Standbys {
 mod tests {
     use wharf_cluster::ids::NodeId;
     use wharf_cluster::model::StandbyOrder;
-    use wharf_runtime::lease::{read_clock, read_deadline};
+    use wharf_runtime::lease::read_deadline;
 
     use super::*;
 
     #[tokio::test]
-    async fn a_release_from_before_the_last_round_has_no_effect() {
+    async fn a_release_and_a_round_that_overlap_do_not_undo_each_other() {
         let directory = tempfile::tempdir().unwrap();
         let unit = Unit::new("1-1", directory.path(), &directory.path().join("leases"));
         let is_unlimited = || read_deadline(&directory.path().join("leases/1-1")) == Some(Duration::MAX);
@@ -107,11 +113,13 @@ mod tests {
         let order = StandbyOrder { version: 1, writer, standby: Some(NodeId(2)), ..StandbyOrder::default() };
         unit.change(|record| record.member.follow(writer, &order)).await.unwrap();
         let before_round = read_clock();
-        unit.require_lease(order.epoch).await.unwrap();
+        unit.require_lease(order.epoch, before_round).await.unwrap();
         assert!(unit.accept_release(order.epoch, before_round).await.is_err() && !is_unlimited());
+        let before_release = read_clock();
         unit.accept_release(order.epoch, read_clock() + POLL_INTERVAL).await.unwrap();
         assert!(is_unlimited());
-        unit.require_lease(order.epoch).await.unwrap();
+        assert!(unit.require_lease(order.epoch, before_release).await.is_err() && is_unlimited());
+        unit.require_lease(order.epoch, read_clock() + POLL_INTERVAL).await.unwrap();
         assert!(unit.has_lease() && !is_unlimited());
     }
 }

@@ -223,6 +223,7 @@ async fn send_round(
     failures: &mut StreamFailures,
     needs_repair: &mut bool,
 ) -> Result<SentSnapshot> {
+    let begun_at = read_clock();
     let start = async {
         send(link, Frame::Start(epoch)).await?;
         receive_offer(link).await
@@ -242,7 +243,7 @@ async fn send_round(
         run_blocking(move || prepare_round(&blocking_unit.store, offer, transaction)).await?;
     if !has_changed && let Some(last) = last {
         // This round also ends a release.
-        unit.require_lease(epoch).await?;
+        unit.require_lease(epoch, begun_at).await?;
         send(link, Frame::Unchanged(true)).await?;
         unit.run_in_epoch(epoch, receive_done(link)).await?;
         return Ok(last);
@@ -262,7 +263,7 @@ async fn send_round(
     let (parent, version) = if is_replacement { (None, 1) } else { (base.as_deref(), stream_version) };
     let transfer = async {
         unit.run_in_epoch(epoch, send_stream(unit, link, &name, parent, version)).await?;
-        unit.require_lease(epoch).await?;
+        unit.require_lease(epoch, begun_at).await?;
         send(link, Frame::End(true)).await?;
         unit.run_in_epoch(epoch, receive_done(link)).await
     };

@@ -155,10 +155,16 @@ impl Unit {
     }
 
     /// Makes the writer depend on the lease from now on. This must happen before the standby receives the end
-    /// of a round, because the standby can take over afterwards. Fails if the epoch has ended.
-    pub(super) async fn require_lease(&self, epoch: u64) -> Result<()> {
+    /// of a round, because the standby can take over afterwards. Fails if the epoch has ended, or if the
+    /// standby has released this writer since the round began at `begun_at`. It would refuse that round, and
+    /// may have left without renewing the lease again.
+    pub(super) async fn require_lease(&self, epoch: u64, begun_at: Duration) -> Result<()> {
         let now = read_clock();
-        self.status.lock().lease_required_at = Some(now);
+        {
+            let mut status = self.status.lock();
+            ensure!(status.released_at.is_none_or(|time| time < begun_at), "the standby shuts down");
+            status.lease_required_at = Some(now);
+        }
         let record = self.read();
         // The lease has been unlimited so far, and may never have been renewed. It is counted from now, or
         // the change below would end it at once.
