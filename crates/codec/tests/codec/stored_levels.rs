@@ -3,7 +3,12 @@
 
 use crate::{decompress, encode};
 use std::{collections::HashSet, io::Cursor, mem::discriminant};
-use wharf_cluster::{level::Level, model::MountKind, state::SnapshotItem};
+use wharf_cluster::{
+    ids::NodeId,
+    level::Level,
+    model::{DataId, Gap, MountKind, ReturnObstacle, ServiceName},
+    state::SnapshotItem,
+};
 use wharf_codec::{backup::Backup, decode_snapshot};
 
 const BACKUPS: [(Level, &[u8]); 7] = [
@@ -81,4 +86,36 @@ fn the_backup_of_level_7_has_every_kind_of_item_and_keeps_its_standbys_and_direc
     assert!(state.volume("shop_dir.data").unwrap().spec.directory.is_some());
     let roles = state.registry("10.88.0.20:5000").unwrap().roles.as_ref().unwrap();
     assert_eq!(roles.in_sync.first().unwrap().address, "10.88.0.21:5000");
+}
+
+/// A cluster has only a few of these reasons at a time, so its backup cannot cover them.
+#[test]
+fn the_reasons_in_restore_points_of_level_9_can_be_read() {
+    let obstacles = vec![
+        ReturnObstacle::NoOutage,
+        ReturnObstacle::NotRunning,
+        ReturnObstacle::NotWanted,
+        ReturnObstacle::EarlierFailure,
+        ReturnObstacle::Uncovered(DataId::parse("shop_db")),
+        ReturnObstacle::HostPath(DataId::parse("/srv/db")),
+        ReturnObstacle::Outsider(ServiceName::new("dump", "reader")),
+        ReturnObstacle::Reachable("db".to_owned()),
+        ReturnObstacle::LostTask("app".to_owned()),
+        ReturnObstacle::Moved(DataId::parse("shop_uploads")),
+        ReturnObstacle::ClientsAdmitted,
+        ReturnObstacle::Recovered,
+        ReturnObstacle::IsUndo,
+    ];
+    let gaps = vec![
+        Gap::Declined,
+        Gap::ForeignStorage,
+        Gap::OldAgent(NodeId(1)),
+        Gap::NodeDown(NodeId(2)),
+        Gap::Missing,
+        Gap::TooLarge(1 << 30),
+        Gap::NoEarlierRelease,
+    ];
+    let stored: (Vec<ReturnObstacle>, Vec<Gap>) =
+        rmp_serde::from_slice(include_bytes!("../fixtures/level9/reasons")).unwrap();
+    assert_eq!(stored, (obstacles, gaps));
 }
