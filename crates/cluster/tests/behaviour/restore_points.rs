@@ -402,6 +402,31 @@ fn points_expire_by_number_and_by_age_and_keep_their_releases_until_then() {
 }
 
 #[test]
+fn a_return_is_refused_once_more_than_thirty_releases_have_followed() {
+    let mut world = start_wiki(1);
+    apply(&mut world, create_wiki("wiki:2"));
+    let restart = |world: &mut World| {
+        world.request(Command::RestartService { service: ServiceName::new("shop", "worker") }).unwrap();
+        world.run_for(MINUTE);
+    };
+    while get_stack(&world).version <= 30 {
+        restart(&mut world);
+    }
+    for to in [None, Some(1)] {
+        let plan = plan_return(&world.state, "shop", to).unwrap();
+        assert_eq!((plan.to, plan.rollback.restores), (1, Some(2)));
+    }
+    // The second restart also forgets the release that has the point.
+    for _ in 0..2 {
+        restart(&mut world);
+        for to in [None, Some(1)] {
+            let refusal = plan_return(&world.state, "shop", to).unwrap_err().to_string();
+            assert!(refusal.contains("restore point"), "{refusal}");
+        }
+    }
+}
+
+#[test]
 fn failed_attempts_that_a_user_undoes_do_not_replace_the_points_of_good_updates() {
     let create = |image: &str| edit(create_wiki(image), "app", |spec| spec.rollback_hints.is_default = false);
     let mut world = create_world(1);
