@@ -127,8 +127,14 @@ fn explain_gap(state: &State, data: &DataId, gap: Gap) -> String {
 }
 
 /// Returns a warning if a stack returns to the data that a failed or undone release has left.
-fn warn_of_origin(state: &State, stack: &str, to: u64) -> Option<String> {
-    let release = state.stack(stack)?.release(to)?;
+fn warn_of_origin(state: &State, planned: &ReturnPlan) -> Option<String> {
+    let (stack, to) = (state.stack(&planned.rollback.spec.name)?, planned.to);
+    let release = stack.release(to)?;
+    let source = planned.rollback.restores.and_then(|number| stack.release(number));
+    // This return leads to the last version that has worked, so an earlier one would be wrong advice.
+    if release.has_worked() && source.is_some_and(|source| source.has_failed_to_undo(to)) {
+        return None;
+    }
     let has_failed = match release.outcome {
         ReleaseOutcome::Failed | ReleaseOutcome::RolledBack => true,
         ReleaseOutcome::Undone => release.services.values().any(|change| change.progress == Progress::Failed),
@@ -157,7 +163,7 @@ pub fn describe_return(
         name_data(&returned.data),
         returned.describe_writes()
     ))];
-    if let Some(text) = warn_of_origin(state, stack, planned.to) {
+    if let Some(text) = warn_of_origin(state, planned) {
         notes.insert(0, warn(text));
     }
     let gaps = planned.gaps.iter();

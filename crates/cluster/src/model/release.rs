@@ -245,6 +245,19 @@ impl Release {
         matches!(self.outcome, ReleaseOutcome::Open | ReleaseOutcome::Failed)
     }
 
+    /// Returns whether each of its services has been seen to work, even if it was undone later.
+    #[must_use]
+    pub fn has_worked(&self) -> bool {
+        self.services.values().all(|change| change.progress == Progress::Done)
+    }
+
+    /// Returns whether it has tried to take the release `number` back, and has failed. Its point then has the
+    /// last data that the earlier version has not touched.
+    #[must_use]
+    pub fn has_failed_to_undo(&self, number: u64) -> bool {
+        self.outcome == ReleaseOutcome::Failed && self.undoes.contains(&number)
+    }
+
     /// Returns the settings that the volumes which it changes or drops had before.
     pub fn list_replaced_volumes(&self) -> impl Iterator<Item = (&String, &VolumeSpec)> {
         let changed = self.earlier_volumes.iter().filter_map(|(name, spec)| Some((name, spec.as_ref()?)));
@@ -277,7 +290,7 @@ impl Stack {
         earlier.filter(move |release| match release.outcome {
             ReleaseOutcome::Good => true,
             ReleaseOutcome::Undone => {
-                release.services.values().all(|change| change.progress == Progress::Done)
+                release.has_worked()
                     && self
                         .releases
                         .iter()

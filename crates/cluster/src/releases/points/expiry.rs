@@ -2,7 +2,7 @@
 
 use crate::{
     ids::Timestamp,
-    model::{PointStep, Progress, Release, ReleaseOrigin, ReleaseOutcome, RestorePoint, Stack},
+    model::{PointStep, Release, ReleaseOrigin, ReleaseOutcome, RestorePoint, Stack},
     state::State,
 };
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -49,12 +49,11 @@ enum Group {
 
 impl Group {
     fn of(release: &Release, point: &RestorePoint) -> Self {
-        let has_worked = release.services.values().all(|change| change.progress == Progress::Done);
         let undoes_failure = release.origin == ReleaseOrigin::Undo && point.follows_failure;
         match release.outcome {
             _ if point.is_automatic() => Group::FailedData,
             _ if point.restores.is_some() => Group::Return,
-            ReleaseOutcome::Undone if !has_worked => Group::UndoneAttempt,
+            ReleaseOutcome::Undone if !release.has_worked() => Group::UndoneAttempt,
             ReleaseOutcome::Good | ReleaseOutcome::Undone if undoes_failure => Group::UndoneAttempt,
             ReleaseOutcome::Good | ReleaseOutcome::Undone => Group::Update,
             _ if point.follows_failure => Group::FailedRetry,

@@ -233,10 +233,8 @@ fn check_default(state: &State, stack: &Stack, source: &Release, to: u64) -> Res
     // Only the last step is taken back by repeating the command.
     let takes_return_back = source.point.as_ref().is_some_and(|point| point.restores.is_some())
         && later().all(|later| later.origin == ReleaseOrigin::Restart);
-    // After a failed undo, its own point has the last data with which the stack has worked.
-    let has_undo_failed = source.outcome == ReleaseOutcome::Failed && source.undoes.contains(&to);
-    let is_undone =
-        !has_undo_failed && stack.release(to).is_some_and(|own| own.outcome == ReleaseOutcome::Undone);
+    let is_undone = !source.has_failed_to_undo(to)
+        && stack.release(to).is_some_and(|own| own.outcome == ReleaseOutcome::Undone);
     let reason = match later().find(|later| goes_without_point(state, stack, later)) {
         Some(later) => format!("release {} has changed an image without a restore point", later.number),
         None if is_undone && !takes_return_back => format!("release {to} was undone"),
