@@ -90,7 +90,10 @@ impl ReconcileQueue {
         if std::mem::take(&mut self.all_waiting) {
             let has_waiting_writer = |service: &&Arc<Service>| {
                 let is_waiting = |task: &Arc<Task>| task.is_wanted() && task.desired == DesiredState::Ready;
-                service.writes_data(service.template_version) && state.tasks_of(service.id).any(is_waiting)
+                // The task that waits may have an earlier version than its service.
+                let mut versions = service.templates.keys();
+                versions.any(|version| service.writes_data(*version))
+                    && state.tasks_of(service.id).any(is_waiting)
             };
             services.extend(state.services().filter(has_waiting_writer).map(|service| service.id));
         }

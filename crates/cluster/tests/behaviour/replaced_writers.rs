@@ -6,7 +6,7 @@ use crate::world::{
 };
 use wharf_cluster::{
     command::Command,
-    model::{Condition, Dependency, Mount, MountKind, ServiceSpec, Submounts},
+    model::{Condition, Dependency, Mode, Mount, MountKind, ServiceSpec, Submounts},
 };
 
 const MINUTE: u64 = 60_000;
@@ -73,6 +73,21 @@ fn a_renamed_service_waits_for_its_data_only() {
         world.apply("shop", vec![("postgres", create_writer(new, 1))]).unwrap();
         assert_eq!(waits(world, "shop/postgres"), expected, "{old}, then {new}");
     }
+}
+
+#[test]
+fn a_waiting_writer_starts_also_if_its_service_has_a_later_version_without_data() {
+    let mut world = start_shop(vec![("db", create_writer("shop_data", 1))]);
+    let renamed = modify(create_writer("shop_data", 1), |spec| spec.mode = Mode::Global);
+    world.apply("shop", vec![("postgres", renamed.clone())]).unwrap();
+    world.run_for(MINUTE);
+    // No node matches, so the update leaves the waiting task in place.
+    let without_data = modify(renamed, |spec| {
+        spec.template.container.mounts.clear();
+        spec.template.placement.constraints.push("node.labels.zone==a".parse().unwrap());
+    });
+    world.apply("shop", vec![("postgres", without_data)]).unwrap();
+    assert!(waits(world, "shop/postgres"));
 }
 
 #[test]
