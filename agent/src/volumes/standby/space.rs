@@ -150,8 +150,10 @@ fn find_end(root: &File, assigned: u64) -> io::Result<u64> {
 pub(super) struct Space {
     /// Length of the beginning of the file that has no holes.
     reserved: u64,
-    /// Space that the file took after the last reservation.
+    /// Most space that the file has taken since the reservation began at its start.
     held: u64,
+    /// True if a trim may still be under way.
+    is_trimmed: bool,
     /// Time since which the file has taken much more space than it needs.
     surplus_since: Option<Instant>,
 }
@@ -172,17 +174,28 @@ impl Space {
             set_length(&image, device, needed)?;
             layout = Layout::read(&image, root)?;
         }
-        // `fstrim` punches holes into the file, whatever the options of the mount are. A loop device can be
-        // told to refuse that, but would go on refusing it to its later users.
-        if layout.held + MIN_TRIM < self.held {
-            self.reserved = 0;
-        }
         // The reservation is urgent, and a resize can be slow or fail. A resize may cure its failure.
         let wanted = needed.min(layout.find_capacity());
-        let reserved = self.reserve(&image, wanted.min(layout.size));
+        let reserved = self.repair(&image, layout.held, wanted.min(layout.size));
         let Some(size) = layout.choose_size() else { return reserved };
         resize(&image, device, root, size)?;
         self.reserve(&image, wanted.min(size))
+    }
+
+    /// Reserves `length` bytes, and from the start of the file if that has lost space. It now takes `held`.
+    ///
+    /// `fstrim` punches holes into the file, whatever the options of the mount are. A loop device can be told
+    /// to refuse that, but would go on refusing it to its later users.
+    fn repair(&mut self, image: &File, held: u64, length: u64) -> io::Result<()> {
+        if !self.is_trimmed && held + MIN_TRIM >= self.held {
+            return self.reserve(image, length);
+        }
+        (self.reserved, self.held, self.is_trimmed) = (0, 0, true);
+        self.reserve(image, length)?;
+        // A reservation can overtake the trim, and its gains then hide the holes behind it. So it is repeated
+        // until it gains nothing.
+        self.is_trimmed = self.held.abs_diff(held) > MIN_TRIM;
+        Ok(())
     }
 
     fn reserve(&mut self, image: &File, length: u64) -> io::Result<()> {
@@ -193,7 +206,7 @@ impl Space {
             let piece = PIECE.min(length - self.reserved);
             fallocate(image, FallocateFlags::empty(), self.reserved, piece)?;
             self.reserved += piece;
-            self.held = count_held_bytes(image)?;
+            self.held = self.held.max(count_held_bytes(image)?);
         }
         image.sync_all()
     }
@@ -214,6 +227,28 @@ fn set_length(image: &File, device: &Path, length: u64) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn holes_that_a_trim_leaves_behind_a_reservation_are_reserved_again() {
+        const LENGTH: u64 = 16 << 20;
+        let image = tempfile::tempfile().unwrap();
+        let count = || count_held_bytes(&image).unwrap();
+        let trim = |offset| {
+            fallocate(&image, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, offset, 4 << 20)
+                .unwrap();
+        };
+        let mut space = Space::default();
+        space.repair(&image, count(), LENGTH).unwrap();
+        trim(0);
+        space.repair(&image, count(), LENGTH).unwrap();
+        // The trim goes on before the reservation has counted the blocks.
+        trim(8 << 20);
+        space.held = count();
+        space.repair(&image, count(), LENGTH).unwrap();
+        assert!(count() >= LENGTH, "the file takes {} bytes", count());
+        space.repair(&image, count(), LENGTH).unwrap();
+        assert!(!space.is_trimmed);
+    }
 
     #[test]
     fn the_size_follows_the_disk_but_cuts_off_no_chunk() {
