@@ -108,9 +108,6 @@ pub(super) fn list_risks(state: &State, rollback: &Rollback, events: &[Event]) -
     let Some(stack) = state.stack(&rollback.spec.name) else { return Vec::new() };
     let after = state.with_events(events);
     let effects = list_data_effects(state, &after, &stack.name, &DeclaredVolumes::new());
-    if effects.is_empty() {
-        return Vec::new();
-    }
     let check = Check::new(state, &after, stack, rollback);
     let mut risks = BTreeMap::new();
     for effect in effects.iter().filter(|effect| *effect.service.stack == *stack.name) {
@@ -121,6 +118,9 @@ pub(super) fn list_risks(state: &State, rollback: &Rollback, events: &[Event]) -
         {
             risks.insert(effect.service.clone(), risk);
         }
+    }
+    for risk in check.started.keys().filter_map(|name| check.judge_reader(name)) {
+        risks.entry(risk.service.clone()).or_insert(risk);
     }
     risks.into_values().collect()
 }
@@ -243,6 +243,26 @@ impl<'a> Check<'a> {
             counterpart,
             displaces_other,
         })
+    }
+
+    /// Returns the risk of a service that returns to only reading the data which another image of it has
+    /// written. A reader has no effect on data, but may misread it.
+    fn judge_reader(&self, name: &str) -> Option<DataRisk> {
+        let service = ServiceName::new(&self.stack.name, name);
+        let (started, restored) = (self.started.get(name)?, self.restored.get(name)?.spec);
+        if !can_convert(started.spec, restored, /* is_renamed */ false) {
+            return None;
+        }
+        let node = if restored.mode.is_global() { self.state.nodes().next() } else { None };
+        let slot = node.map_or(Slot::Replica(1), |node| Slot::Node(node.id));
+        let mounts = self.state.list_data_mounts(&service, &restored.template.container, slot);
+        let mut read = mounts.into_iter().filter(|mount| !mount.is_writable).map(|mount| mount.data);
+        let data = read.find(|data| started.data.contains_key(data) && self.state.may_be_written(data))?;
+        let kind = RiskKind::EarlierImage {
+            converter: describe_image(started.spec, restored),
+            earlier: get_image(restored).to_owned(),
+        };
+        Some(DataRisk { service, data, kind, counterpart: None, displaces_other: false })
     }
 
     /// Returns false if `other` could already write the data when the returning service last had it.

@@ -117,6 +117,23 @@ fn a_service_of_swarm_keeps_an_image_that_has_started_on_its_data() {
 }
 
 #[test]
+fn a_former_reader_keeps_an_image_that_has_written_its_data() {
+    for [source, _] in &SOURCES {
+        for (finding, expected) in
+            [(DataFinding::Written, "db=failing:17"), (DataFinding::Unwritten, "db=pg:16")]
+        {
+            let mut world = create_world(finding);
+            let reader = modify(create_writer("pg:16", source), |spec| {
+                spec.template.container.mounts[0].read_only = true;
+            });
+            apply(&mut world, vec![("db", reader)]);
+            apply(&mut world, vec![("db", create_writer("failing:17", source))]);
+            assert_eq!(describe(&world), expected, "{source}");
+        }
+    }
+}
+
+#[test]
 fn a_renamed_database_that_another_service_keeps_gets_no_second_writer() {
     for [source, _] in &SOURCES {
         let create_stack = |db: &'static str, app: &str| {
