@@ -123,7 +123,8 @@ fn explain_tasks(
         (NoteKind::Rollout, explain_remaining_tasks(before, after, service)),
     ];
     if has_placements && before.tasks_of(service.id).next().is_some() {
-        let stop = explain_data_stop(service).or_else(|| explain_resource_stop(before, after, service));
+        let stop =
+            explain_data_stop(before, service).or_else(|| explain_resource_stop(before, after, service));
         notes.push((NoteKind::Rollout, stop));
     }
     if has_placements {
@@ -318,12 +319,12 @@ fn describe_continuing(tasks: usize) -> String {
 
 /// Returns a note that tasks stop before their successors start although the update's order is start-first,
 /// because both write data.
-fn explain_data_stop(service: &Service) -> Option<String> {
+fn explain_data_stop(before: &State, service: &Service) -> Option<String> {
     let version = service.template_version;
     let is_start_first = service.active_update_config().order == Order::StartFirst;
-    // The previous tasks are assumed to write data if the new ones do.
-    let previous_version = version;
-    if !is_start_first || service.starts_successor_first(previous_version, version) {
+    let mut previous = before.tasks_of(service.id).filter(|task| task.is_wanted());
+    if !is_start_first || previous.all(|task| service.starts_successor_first(task.template_version, version))
+    {
         return None;
     }
     let data = describe_data(service, &service.templates.get(&version)?.spec.container);
