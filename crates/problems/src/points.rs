@@ -3,7 +3,7 @@
 
 use wharf_cluster::{
     ids::Timestamp,
-    model::{PointStep, Release, ReleaseOrigin, RestorePoint, Service, Stack},
+    model::{PointStep, Release, ReleaseOrigin, ReleaseOutcome, RestorePoint, Service, Stack},
     releases::points::{ReturnOffer, explain_wait, find_restorable_time, find_return_offer, plan_return},
     state::State,
 };
@@ -70,6 +70,17 @@ pub fn explain_point(problem: &mut Problem, state: &State, service: &Service) {
         add_offer(problem, state, stack, &found, runs_earlier_version);
         return;
     }
+    if let Some(remedy) = offer_later_data(state, stack, service) {
+        append_sentence(
+            problem,
+            "The return has set the later writes aside, and an apply does not bring them back.",
+        );
+        problem
+            .remedies
+            .retain(|other| !matches!(other.kind(), RemedyKind::RollBack | RemedyKind::UndoRelease));
+        problem.remedies.insert(0, remedy);
+        return;
+    }
     if !is_about_update {
         return;
     }
@@ -92,6 +103,17 @@ pub fn explain_point(problem: &mut Problem, state: &State, service: &Service) {
         }
         Some(_) => {}
     }
+}
+
+/// Offers to take a user's return back, if it has replaced the data, and its version has failed then.
+fn offer_later_data(state: &State, stack: &Stack, service: &Service) -> Option<Remedy> {
+    let last = find_last_change(stack, service).filter(|last| last.outcome == ReleaseOutcome::Failed)?;
+    let (release, point) = stack.list_points().find(|(_, point)| point.is_kept())?;
+    let is_return = point.restores.is_some() && !point.is_automatic();
+    if release.number != last.number || !is_return || !point.failure.is_empty() {
+        return None;
+    }
+    offer_return("Take the return back, and go", state, &stack.name)
 }
 
 /// Says that the data is back, if it has returned by itself with the last change of a service.
