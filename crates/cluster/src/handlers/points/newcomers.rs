@@ -1,5 +1,6 @@
 //! Decides whether a new service brings another image to the stack's data. It has no earlier spec, so it is
-//! compared with the services that had its program, and with the last writers of its data.
+//! compared with the services that had its program, and with the last writers of its data. Those writers also
+//! count for data that is new to an existing service.
 
 use super::{
     application::mounts_any,
@@ -73,23 +74,38 @@ impl<'a> Predecessors<'a> {
             Some(specs) => specs.iter().all(|spec| needs_point(spec, wanted)),
             None => self.former.get(program).is_some_and(|spec| needs_point(spec, wanted)),
         };
-        is_other_version || follows_other_writer(state, service)
+        is_other_version || {
+            let mounted = state.list_writable_data(&service.name, wanted, &[wanted]);
+            mounted.keys().any(|data| follows_other_writer(state, &service.name, wanted, data))
+        }
     }
 }
 
-/// Returns whether a new service gets data that a service which is gone has written with another image.
-fn follows_other_writer(state: &State, service: &Service) -> bool {
-    let wanted: &ServiceSpec = &service.spec;
-    let mounted = state.list_writable_data(&service.name, wanted, &[wanted]);
-    mounted.keys().filter_map(|data| state.find_data(data)).any(|record| {
-        // Several programs can share data, and each has to be compared with itself.
-        let writers = record.list_writers().iter().filter(|writer| !writer.is_run());
-        let closest = writers.max_by_key(|writer| {
-            (find_program(&writer.image) == get_program(wanted), writer.service == service.name, writer.task)
-        });
-        closest.is_some_and(|writer| {
-            (writer.service == service.name || state.service_named(&writer.service).is_none())
-                && asks_for_point(&writer.image, wanted)
-        })
+/// Returns whether a service gets write access to data that another image has written. Its own image may have
+/// changed while it did not have the data.
+pub(super) fn gains_data_of_other_image(
+    state: &State,
+    name: &ServiceName,
+    earlier: &ServiceSpec,
+    wanted: &ServiceSpec,
+) -> bool {
+    if earlier.template.container.mounts == wanted.template.container.mounts {
+        return false;
+    }
+    let [had, gets] = [earlier, wanted].map(|spec| state.list_writable_data(name, spec, &[wanted]));
+    gets.keys().any(|data| !had.contains_key(data) && follows_other_writer(state, name, wanted, data))
+}
+
+/// Returns whether the service `name`, or one that is gone, has written `data` with another image.
+fn follows_other_writer(state: &State, name: &ServiceName, wanted: &ServiceSpec, data: &DataId) -> bool {
+    let Some(record) = state.find_data(data) else { return false };
+    // Several programs can share data, and each has to be compared with itself.
+    let writers = record.list_writers().iter().filter(|writer| !writer.is_run());
+    let closest = writers.max_by_key(|writer| {
+        (find_program(&writer.image) == get_program(wanted), writer.service == *name, writer.task)
+    });
+    closest.is_some_and(|writer| {
+        (writer.service == *name || state.service_named(&writer.service).is_none())
+            && asks_for_point(&writer.image, wanted)
     })
 }

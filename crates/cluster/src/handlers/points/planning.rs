@@ -3,13 +3,13 @@
 use super::{
     application::{Graph, Names, can_run, find_lost_task, find_other_writer, is_entry, is_server},
     coverage::{find_coverage, is_host_path, read_wish},
-    newcomers::Predecessors,
+    newcomers::{Predecessors, gains_data_of_other_image},
 };
 use crate::{
     event::Event,
     model::{
         FailureAction, Gap, HeldService, ImageParts, Mode, PointData, PointStep, Progress, Release,
-        ReleaseOrigin, RestorePoint, RestoredPoint, ReturnObstacle, Service, ServiceSpec, Stack,
+        ReleaseOrigin, RestorePoint, RestoredPoint, ReturnObstacle, Service, ServiceName, ServiceSpec, Stack,
         has_same_digest,
     },
     state::State,
@@ -21,12 +21,17 @@ pub(super) fn may_change_image(state: &State, stack: &str, events: &[Event]) -> 
     let has_past = || state.stack(stack).is_some() || state.list_data_written_by(stack).next().is_some();
     let is_updated = events.iter().any(|event| {
         matches!(event, Event::ServiceUpdated { id, spec, rollout: Some(_), .. }
-            if state.service(*id).is_some_and(|service| needs_point(&service.spec, spec)))
+            if state.service(*id).is_some_and(|own| is_renewed(state, &own.name, &own.spec, spec)))
     });
     is_updated || (events.iter().any(|event| matches!(event, Event::ServiceCreated { .. })) && has_past())
 }
 
-/// Returns whether a change of a service asks for a point.
+/// Returns whether the change of an existing service lets another image start on data.
+fn is_renewed(state: &State, name: &ServiceName, earlier: &ServiceSpec, wanted: &ServiceSpec) -> bool {
+    needs_point(earlier, wanted) || gains_data_of_other_image(state, name, earlier, wanted)
+}
+
+/// Returns whether the image of `wanted` asks for a point after that of `earlier`.
 pub(super) fn needs_point(earlier: &ServiceSpec, wanted: &ServiceSpec) -> bool {
     asks_for_point(&earlier.template.container.image, wanted)
 }
@@ -74,7 +79,7 @@ impl<'a> Plan<'a> {
     /// Returns the services that bring another image.
     fn find_renewed(self, graph: &Graph<'a>, predecessors: &Predecessors<'_>) -> Names<'a> {
         let mut renewed = graph.select(|service| match self.find_earlier(service) {
-            Some(earlier) => needs_point(earlier, &service.spec),
+            Some(earlier) => is_renewed(self.state, &service.name, earlier, &service.spec),
             None => predecessors.brings_other_image(self.state, service),
         });
         // A job that comes with an update may be its migration, whatever its image.
