@@ -12,7 +12,8 @@
 //! stack the data of an earlier point. Its own point has the data that it sets aside.
 
 use super::{
-    DataId, Progress, Release, ReleaseOrigin, ReleaseOutcome, ServiceName, Stack, StackSpec, is_default,
+    DataId, DataWriter, Progress, Release, ReleaseOrigin, ReleaseOutcome, ServiceName, Stack, StackSpec,
+    is_default,
 };
 use crate::ids::{NodeId, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -115,6 +116,9 @@ pub struct PointData {
     /// Size in bytes above which the data is left out.
     #[serde(default, skip_serializing_if = "is_default")]
     pub size_limit: Option<u64>,
+    /// Writers of the data on that node when the point was taken.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub writers: Vec<DataWriter>,
 }
 
 impl PointData {

@@ -212,12 +212,26 @@ fn store(state: &mut State, stack: &Arc<str>, number: u64, point: &Arc<RestorePo
     });
 }
 
+/// Gives data its earlier writers back if `point` ends its replacement. Otherwise, the failed version would
+/// count as its last writer, and could start on it again without a warning and without a point.
+fn restore_writers(state: &mut State, stack: &str, number: u64, point: &RestorePoint) {
+    let find_point = |number| state.stack(stack)?.release(number)?.point.clone();
+    let is_replaced = point.step == PointStep::Starting
+        && find_point(number).is_some_and(|earlier| earlier.step == PointStep::Replacing);
+    let source = point.restores.as_ref().filter(|_| is_replaced).and_then(|from| find_point(from.release));
+    // A node may report a writer only after the point, so none means that they are unknown.
+    for entry in source.iter().flat_map(|source| &source.data).filter(|entry| !entry.writers.is_empty()) {
+        state.change_data(&entry.data, |record| record.restore_writers(entry.node, &entry.writers));
+    }
+}
+
 /// Events about restore points.
 pub(crate) struct Points;
 
 impl Domain for Points {
     fn apply(&self, state: &mut State, event: &Event) {
         if let Event::PointChanged { stack, number, point } = event {
+            restore_writers(state, stack, *number, point);
             store(state, stack, *number, point);
         }
     }

@@ -64,7 +64,12 @@ pub(super) fn find_coverage<'a>(
                 let size_limit = if usage.is_requested { None } else { find_size_limit(state, &data) };
                 for node in nodes {
                     match check_node(state, &data, node, &usage) {
-                        Ok(()) => coverage.data.push(PointData { data: data.clone(), node, size_limit }),
+                        Ok(()) => coverage.data.push(PointData {
+                            data: data.clone(),
+                            node,
+                            size_limit,
+                            writers: Vec::new(),
+                        }),
                         Err(reason) => gap = Some(reason),
                     }
                 }

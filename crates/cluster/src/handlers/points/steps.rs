@@ -7,7 +7,7 @@ use crate::{
     event::Event,
     handlers::rules::{Handler, Rules},
     level::Level,
-    model::{DataId, Gap, PointStep, ReleaseOutcome, RestorePoint, ReturnObstacle, Stack, Stop},
+    model::{DataId, DataRecord, Gap, PointStep, ReleaseOutcome, RestorePoint, ReturnObstacle, Stack, Stop},
     planted_bugs::{self, Bug},
     state::State,
 };
@@ -64,6 +64,10 @@ fn apply_news(
         }
         (PointNews::Taken, Taking) => {
             point.taken = Some(state.now());
+            for entry in &mut point.data {
+                let writers = state.find_data(&entry.data).into_iter().flat_map(DataRecord::list_writers);
+                entry.writers = writers.filter(|writer| writer.node == entry.node).cloned().collect();
+            }
             point.step = match (is_return, point.is_quiet) {
                 (true, _) if planted_bugs::is_active(Bug::StartedBeforeReturn) => Starting,
                 (true, _) => Replacing,

@@ -113,6 +113,14 @@ impl DataRecord {
         }
     }
 
+    /// Records that the copy on `node` is again as these `writers` have left it.
+    pub(crate) fn restore_writers(&mut self, node: NodeId, writers: &[DataWriter]) {
+        self.writers.retain(|writer| writer.node != node);
+        for writer in writers {
+            self.add_writer(writer);
+        }
+    }
+
     /// Records that a person has accepted what `node` has in place of the missing data. The writers stay,
     /// because it may be a copy of their data.
     pub(crate) fn accept_present(&mut self, node: NodeId, number: u64) {
