@@ -2,7 +2,7 @@
 //! cluster. `tools/scripts/machine-team.sh` tests the firewalls.
 
 use std::time::{Duration, Instant};
-use wharf_tests::{ALL_PACKETS, Cluster, Direction, Options, import_busybox};
+use wharf_tests::{ALL_PACKETS, Cluster, Direction, Options, import_busybox, wait_until};
 
 /// Runs `wharf`, and returns its standard error.
 fn read_messages(cluster: &Cluster, line: &str) -> String {
@@ -86,9 +86,10 @@ fn check_offer(cluster: &Cluster, stack: &str) {
     assert!(messages.contains("That replaces the token"), "{messages}");
 
     cluster.run_line("auth token add old --role view:shop --allow 198.51.100.0/24 --expires 2s");
-    std::thread::sleep(Duration::from_secs(2));
-    let hints = String::from_utf8_lossy(&cluster.run(&["status"]).stderr).into_owned();
-    assert!(hints.contains("still admit 198.51.100.0/24; to close them: wharf auth token rm old"), "{hints}");
+    let read_hints = || String::from_utf8_lossy(&cluster.run(&["status"]).stderr).into_owned();
+    wait_until("the status names the expired token", 60, read_hints, |hints| {
+        hints.contains("still admit 198.51.100.0/24; to close them: wharf auth token rm old")
+    });
     let messages = read_messages(cluster, "user rm --close 203.0.113.0/24");
     assert!(messages.contains("remove the rules for 203.0.113.0/24"), "{messages}");
 
