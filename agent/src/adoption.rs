@@ -38,7 +38,7 @@ use std::sync::Arc;
 use anyhow::{Context, Result};
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use tokio::sync::{Mutex, mpsc};
+use tokio::sync::{Mutex, Notify, mpsc};
 use wharf_image::Images;
 use wharf_proto::adoption::remove_spec;
 use wharf_proto::v1::adoption_request::Step;
@@ -67,6 +67,8 @@ pub(crate) struct Adoptions {
     stops: tokio::sync::watch::Sender<()>,
     /// A clause on each container of Docker that runs with adopted data.
     guests: parking_lot::Mutex<Vec<String>>,
+    /// Wakes the watch of the guests when an adoption begins.
+    new_record: Notify,
 }
 
 impl Adoptions {
@@ -79,6 +81,7 @@ impl Adoptions {
             placeholders: Mutex::new(()),
             stops: tokio::sync::watch::channel(()).0,
             guests: parking_lot::Mutex::default(),
+            new_record: Notify::new(),
             worker,
             images,
         });

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use anyhow::Result;
 use reqwest::Method;
 use serde::Deserialize;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use wharf_adopt::api::{self, MountPoint};
 use wharf_adopt::surroundings::find_shared_data;
 use wharf_proto::v1::{AdoptionRecord, AdoptionVisit};
@@ -71,7 +71,8 @@ impl Adoptions {
                 tracing::debug!(error = format_error(&error), "cannot watch the users of adopted data");
             }
             self.guests.lock().clear();
-            sleep(CONNECT_INTERVAL).await;
+            // A small project is delivered within that interval, so a new record ends the wait.
+            let _ = timeout(CONNECT_INTERVAL, self.new_record.notified()).await;
         }
     }
 
@@ -124,7 +125,7 @@ impl Adoptions {
                 let Some(container) = container else { return Ok(()) };
                 for record in self.list_watched().await {
                     if let Some(data) = find_used_data(&record, &list_recorded(&record)?, &container.mounts) {
-                        self.record_visit(&record.name, container.name(), data).await?;
+                        self.record_visit(&record.name, container.name(), data).await;
                     }
                 }
             }
@@ -144,14 +145,14 @@ impl Adoptions {
                     None => docker.inspect_container(&user).await?,
                 };
                 let name = container.map_or_else(|| format!("{user:.12}"), |it| it.name().to_owned());
-                self.record_visit(&record.name, &name, format!("the volume {id}")).await?;
+                self.record_visit(&record.name, &name, format!("the volume {id}")).await;
             }
             _ => {}
         }
         Ok(())
     }
 
-    async fn record_visit(&self, project: &str, container: &str, data: String) -> Result<()> {
+    async fn record_visit(&self, project: &str, container: &str, data: String) {
         let visit =
             AdoptionVisit { container: container.to_owned(), data, time: jiff::Timestamp::now().as_second() };
         let add = |record: &mut AdoptionRecord| {
@@ -159,7 +160,10 @@ impl Adoptions {
             record.visits.insert(0, visit);
             record.visits.truncate(MAX_VISITS);
         };
-        self.records.update(project, add).await
+        // A full disk must not end the watch, which also reports the guests that run.
+        if let Err(error) = self.records.update(project, add).await {
+            tracing::warn!(container, error = format_error(&error), "cannot record a user of adopted data");
+        }
     }
 
     /// Finds the guests that run now. `watch` deals with the adopted containers themselves.
@@ -171,9 +175,14 @@ impl Adoptions {
             let recorded = list_recorded(&record)?;
             for container in running.iter().filter(|it| !recorded.iter().any(|known| is_successor(it, known)))
             {
-                let data = find_used_data(&record, &recorded, &container.mounts);
-                guests
-                    .extend(data.map(|data| format!("{} uses {data} of {}", container.name(), record.name)));
+                let Some(data) = find_used_data(&record, &recorded, &container.mounts) else { continue };
+                let guest = format!("{} uses {data} of {}", container.name(), record.name);
+                // There was no event if it has started before the delivery, or while the agent was down.
+                let is_new = !self.guests.lock().contains(&guest);
+                if is_new {
+                    self.record_visit(&record.name, container.name(), data).await;
+                }
+                guests.push(guest);
             }
         }
         *self.guests.lock() = guests;

@@ -60,6 +60,7 @@ impl Adoptions {
         self.check_volumes(&records).await?;
         for record in records {
             self.records.insert(record).await?;
+            self.new_record.notify_one();
         }
         Ok(())
     }

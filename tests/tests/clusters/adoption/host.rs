@@ -270,6 +270,20 @@ fn other_users_of_adopted_data_are_a_problem_and_leave_a_notice() {
     wait_for("the notice ends", 30, || (!read_status().contains("has mounted")).then_some(()));
 }
 
+#[test]
+fn a_user_of_adopted_data_leaves_a_notice_although_the_agent_has_missed_its_start() {
+    let mut server = Server::start(Engine::Debian13);
+    server.up("shop", &SHOP.replace("[data:/data]", "[data:/data, ./data:/data-bound]"));
+    server.expect("adopt --yes", 0, &["shop: adopted"]);
+    let directory = server.cluster.path("shop/data");
+    server.cluster.kill_agent(0);
+    server.dockerds[0].run_line(&format!("run --detach --name importer -v {directory}:/in ledger:1"));
+    server.cluster.start_agent(0);
+    wait_for("the writer is a problem", 30, || server.find_problem("docker-revived"));
+    server.dockerds[0].run_line("rm --force importer");
+    server.cluster.wait_for_exit("status", 0, &[&format!("importer has mounted {directory}")]);
+}
+
 /// Returns a service that keeps a connection open.
 fn create_client(server: &str, port: u16, settings: &str) -> String {
     let script = format!("while :; do sleep 20 | nc {server} {port}; sleep 0.1; done");
