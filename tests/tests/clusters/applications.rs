@@ -42,7 +42,9 @@ struct Service {
     name: &'static str,
     /// Name of the image, and of the directory with its Dockerfile.
     image: &'static str,
-    /// Text that the program logs if it gets the stop signal of its image.
+    /// Stop signal of the image.
+    stop_signal: &'static str,
+    /// Text that the program logs when that signal ends it.
     stop_message: &'static str,
 }
 

@@ -22,7 +22,8 @@ struct Caddy {
 
 impl Application for Caddy {
     const STACK: &str = "caddy";
-    const SERVICES: &[Service] = &[Service { name: "proxy", image: "caddy", stop_message: "SIGTERM" }];
+    const SERVICES: &[Service] =
+        &[Service { name: "proxy", image: "caddy", stop_signal: "SIGTERM", stop_message: "SIGTERM" }];
     const COPY: CopyKind = CopyKind::Snapshot;
 
     fn set_up(cluster: &Cluster) -> Self {

@@ -14,8 +14,12 @@ struct Gitea;
 
 impl Application for Gitea {
     const STACK: &str = "gitea";
-    const SERVICES: &[Service] =
-        &[Service { name: "server", image: "gitea", stop_message: "Gitea Web Finished" }];
+    const SERVICES: &[Service] = &[Service {
+        name: "server",
+        image: "gitea",
+        stop_signal: "SIGTERM",
+        stop_message: "Gitea Web Finished",
+    }];
     const COPY: CopyKind = CopyKind::Backup;
 
     fn set_up(cluster: &Cluster) -> Self {

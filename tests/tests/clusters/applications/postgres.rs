@@ -16,6 +16,7 @@ impl Application for Postgres {
     const SERVICES: &[Service] = &[Service {
         name: "db",
         image: "postgres",
+        stop_signal: "SIGINT",
         stop_message: "[1] LOG:  received fast shutdown request",
     }];
     const COPY: CopyKind = CopyKind::Backup;

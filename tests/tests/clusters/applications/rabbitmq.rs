@@ -14,8 +14,12 @@ struct RabbitMq;
 
 impl Application for RabbitMq {
     const STACK: &str = "rabbitmq";
-    const SERVICES: &[Service] =
-        &[Service { name: "broker", image: "rabbitmq", stop_message: "SIGTERM received" }];
+    const SERVICES: &[Service] = &[Service {
+        name: "broker",
+        image: "rabbitmq",
+        stop_signal: "SIGTERM",
+        stop_message: "SIGTERM received",
+    }];
     const COPY: CopyKind = CopyKind::Snapshot;
 
     /// The client declares its queue with each connection.

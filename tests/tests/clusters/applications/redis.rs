@@ -17,7 +17,7 @@ fn the_keys_of_a_cluster_survive_each_step() {
 struct Redis;
 
 const fn describe_member(name: &'static str) -> Service {
-    Service { name, image: "redis", stop_message: "Received SIGTERM" }
+    Service { name, image: "redis", stop_signal: "SIGTERM", stop_message: "Received SIGTERM" }
 }
 
 impl Application for Redis {

@@ -103,9 +103,9 @@ impl<A: Application> Trial<'_, A> {
         new
     }
 
-    fn find_exit_code(&self, task: &TaskView) -> Option<i32> {
+    fn fetch_ended(&self, task: &TaskView) -> TaskView {
         let listed = self.cluster.all_tasks(&task.service).into_iter().find(|found| found.id == task.id);
-        listed.expect("the last task is in the history").exit_code
+        listed.expect("the last task is in the history")
     }
 
     fn update(&self) {
@@ -115,7 +115,9 @@ impl<A: Application> Trial<'_, A> {
             let new = self.wait_for_successor(old);
             self.cluster.run_ok(&["exec", &new.name, "ls", "/etc/updated"]);
             self.cluster.wait_for_output(&format!("logs {}", old.id), &[service.stop_message]);
-            assert_eq!(self.find_exit_code(old), Some(0), "the exit code of {}", old.name);
+            let ended = self.fetch_ended(old);
+            assert_eq!(ended.exit_code, Some(0), "the exit code of {}", old.name);
+            assert!(ended.message.contains(&format!("after {}", service.stop_signal)), "{ended:?}");
         }
     }
 
@@ -139,7 +141,7 @@ impl<A: Application> Trial<'_, A> {
         }
         for old in &tasks {
             self.wait_for_successor(old);
-            assert_eq!(self.find_exit_code(old), Some(137), "the exit code of {}", old.name);
+            assert_eq!(self.fetch_ended(old).exit_code, Some(137), "the exit code of {}", old.name);
         }
     }
 

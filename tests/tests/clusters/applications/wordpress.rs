@@ -24,9 +24,10 @@ impl Application for WordPress {
         Service {
             name: "web",
             image: "wordpress",
+            stop_signal: "SIGWINCH",
             stop_message: "caught SIGWINCH, shutting down gracefully",
         },
-        Service { name: "db", image: "mariadb", stop_message: "Normal shutdown" },
+        Service { name: "db", image: "mariadb", stop_signal: "SIGTERM", stop_message: "Normal shutdown" },
     ];
     const COPY: CopyKind = CopyKind::Snapshot;
     const MIGRATION: Option<&str> = Some(include_str!("../../../applications/wordpress/migration.sh"));
