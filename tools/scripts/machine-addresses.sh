@@ -61,6 +61,7 @@ test_moved_server() {
     run_on mn sh -c 'echo WHARF_REGISTRY_ARGS=$(sed -n "s/^WHARF_REGISTRY_ARGS=//p" "$1") --unknown >"$1"' sh /etc/wharf/registry.env
     refuse "its registry cannot join again" wharf machine add "$subnet.23" --yes
     expect "its address has changed from $subnet.22 to $subnet.23"
+    check "the mark has the former address" run_on mn grep -Fx "$subnet.22" /var/lib/wharf/former-addresses
     run_on mn sed -i 's/ --unknown//' /etc/wharf/registry.env
     succeed wharf machine add "$subnet.23" --yes
     expect "the cluster uses its address $subnet.23"
@@ -124,6 +125,7 @@ SCRIPT
     kill -INT "$client"
     wait "$client" || true
     expect "run this command again with the name $subnet.24"
+    check "the mark has the id of the cluster" run_on mn grep -Ex '[0-9a-f]{16}' /var/lib/wharf/ending
     run_on mn touch /root/go
     equals "no context of the ended cluster stays" "$(wharf context ls -o name)" ""
     wharf status >"$work/output" 2>&1 || true

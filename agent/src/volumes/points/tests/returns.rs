@@ -143,6 +143,7 @@ fn an_interrupted_replacement_can_be_continued_or_undone() {
             node.run("chattr -i uploads/4");
             assert!(node.describe() != old && node.describe() != migrated);
             assert!(node.store().find_unfinished_return().is_some());
+            assert_eq!(fs::read_to_string(node.volumes.join(".points/wiki/rewriting")).unwrap(), previous);
             node.store().remove(previous).unwrap_err();
         };
         interrupt("r2");

@@ -78,6 +78,7 @@ fn a_disk_that_fills_takes_the_oldest_point_that_no_release_needs() {
     node.write("log", 45 * MIB);
     make_room(&node.volumes, 0).unwrap();
     assert_eq!(node.list(), ["r1", "r3"]);
+    assert_eq!(fs::read_to_string(node.volumes.join(".points/.given-up")).unwrap(), "restore point r2");
     assert!(expiry::describe_given_up(&node.volumes).unwrap().contains("recently restore point r2:"));
 
     // A file that is being written must be copied, and its return needs that space again.
