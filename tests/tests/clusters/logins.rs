@@ -1,6 +1,9 @@
 //! Logins with codes, tokens and identity tokens. The clients and the providers run on the controller's host,
 //! so all of them reach the providers at a loopback address.
 
+mod provider;
+
+pub use provider::{find_script, start_provider};
 use serde_json::{Value, json};
 use std::{
     fs,
@@ -412,22 +415,6 @@ fn admin(cluster: &Cluster, line: &str) -> String {
 /// Returns the error of such a command.
 fn refuse_admin(cluster: &Cluster, line: &str) -> String {
     cluster.run_err(&line.split(' ').collect::<Vec<_>>()).1
-}
-
-pub fn find_script(name: &str) -> String {
-    format!("{}/tests/clusters/logins/{name}", env!("CARGO_MANIFEST_DIR"))
-}
-
-pub fn start_provider(cluster: &Cluster, name: &str, args: &[&str]) -> Process {
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/login-provider");
-    assert!(
-        directory.join("complete").exists(),
-        "oidc-provider-mock is missing: run `deploy/test cluster logins`, which installs it"
-    );
-    let mut command =
-        cluster.controller_host(0).command(directory.join("bin/python").to_str().expect("the path is UTF-8"));
-    command.args(args);
-    Process::spawn(command, Path::new(&cluster.path(&format!("{name}-provider.log"))))
 }
 
 pub fn set_next_token(cluster: &Cluster, key: &str, claims: &Value) {

@@ -5,10 +5,18 @@ mod adoption;
 mod agents;
 mod changes;
 mod client;
+#[path = "../clusters/csi_drivers/driver.rs"]
+mod csi_driver;
 mod defaults;
+mod integrations;
 mod ledger;
+#[path = "../clusters/logins/provider.rs"]
+mod login_provider;
 mod office;
 mod output;
+#[path = "../clusters/site_certificates/pebble.rs"]
+#[allow(clippy::unwrap_used, reason = "this is a test; clippy only sees that of test functions")]
+mod pebble;
 mod programs;
 mod requests;
 mod shop;

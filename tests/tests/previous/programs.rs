@@ -13,7 +13,12 @@ pub fn find_previous() -> PathBuf {
 
 /// Starts a cluster of the previous release.
 pub fn start_previous(controllers: u8, agents: u8) -> Cluster {
-    Cluster::start_with_programs(find_previous(), Options { controllers, agents, ..Options::realistic() })
+    start_previous_with(Options { controllers, agents, ..Options::realistic() })
+}
+
+/// Starts such a cluster with further settings.
+pub fn start_previous_with(options: Options) -> Cluster {
+    Cluster::start_with_programs(find_previous(), options)
 }
 
 /// Upgrades all programs, one role after the other.
