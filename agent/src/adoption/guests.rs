@@ -195,7 +195,7 @@ impl Adoptions {
         (!guests.is_empty()).then(|| {
             format!(
                 "{}. Docker's volumes have only the data from before the adoption, and a directory now has two \
-                 writers. Stop the container, or adopt it too",
+                 writers. Stop the container. If you need it, add it to the Compose file of that stack",
                 guests.join(", ")
             )
         })

@@ -21,7 +21,7 @@ use super::copies::{Transfer, examine, identify, locate_data};
 use super::docker::{Docker, Inspection, parse};
 use super::records::advance;
 use super::replies::Replies;
-use super::way_in::wait_until_unused;
+use super::way_in::{find_user, wait_until_unused};
 use super::{Adoptions, barriers, pruned, run_blocking, swarm};
 use crate::error::format_error;
 use crate::network::machine_routes::restore_link_routes;
@@ -69,6 +69,13 @@ impl Adoptions {
             }
         }
         self.copies.converge(&transfers, replies).await?;
+        // `give_back` awaits such a container too, but by then the stacks are down.
+        if let Some(name) = find_user(&docker, &adopted).await? {
+            replies.note(format!(
+                "waiting for the end of container {name}, which can write to Docker's data; no task stops meanwhile"
+            ));
+            wait_until_unused(&docker, &adopted).await?;
+        }
         self.advance_all(&records, AdoptionPhase::Returning).await?;
         self.mark_own_files(&docker, &records).await
     }

@@ -432,7 +432,7 @@ async fn check_no_other_user(docker: &Docker, records: &[AdoptionRecord]) -> Res
     Ok(())
 }
 
-async fn find_user(docker: &Docker, records: &[AdoptionRecord]) -> Result<Option<String>> {
+pub(super) async fn find_user(docker: &Docker, records: &[AdoptionRecord]) -> Result<Option<String>> {
     Ok(list_users(docker, records).await?.first().map(|listed| listed.name().to_owned()))
 }
 

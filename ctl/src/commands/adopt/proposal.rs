@@ -132,12 +132,18 @@ async fn list_taken_names(
                 "{name}: the cluster has a stack of this name; remove it, or name only the other projects"
             ));
         }
-        for copy in stack.volumes.iter().filter(|copy| volumes.iter().any(|known| known.name == copy.name)) {
-            refusals.push(format!(
-                "{name}: the cluster has a volume {volume}; if its data is not needed: {}",
-                advise_wharf(["volume", "rm", &copy.name]),
-                volume = copy.name
-            ));
+        for known in volumes.iter().filter(|known| stack.volumes.iter().any(|copy| copy.name == known.name)) {
+            let volume = &known.name;
+            refusals.push(match known.used_by.first() {
+                Some(service) => format!(
+                    "{name}: the cluster has a volume {volume} with the data of {service}; to share that data, \
+                     add the container to the Compose file of that service instead"
+                ),
+                None => format!(
+                    "{name}: the cluster has a volume {volume}; if its data is not needed: {}",
+                    advise_wharf(["volume", "rm", volume])
+                ),
+            });
         }
     }
     Ok(refusals)

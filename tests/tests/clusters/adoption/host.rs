@@ -2,7 +2,7 @@
 
 use super::server::{SHOP, Server};
 use std::{fs, path::Path, process::Command};
-use wharf_tests::{Engine, Process, wait_for};
+use wharf_tests::{Engine, Process, wait_for, wait_until};
 
 /// Writes all kinds of own files, and changes and deletes files of the image.
 const WRITE_IN_DOCKER: &str = r#"set -e
@@ -282,6 +282,34 @@ fn a_user_of_adopted_data_leaves_a_notice_although_the_agent_has_missed_its_star
     wait_for("the writer is a problem", 30, || server.find_problem("docker-revived"));
     server.dockerds[0].run_line("rm --force importer");
     server.cluster.wait_for_exit("status", 0, &[&format!("importer has mounted {directory}")]);
+}
+
+#[test]
+fn the_way_back_awaits_another_writer_while_the_stack_still_serves() {
+    let server = Server::start(Engine::Debian13);
+    let writer = server.start_shop(SHOP);
+    server.expect("adopt --yes", 0, &["shop: adopted"]);
+    server.dockerds[0].run_line("run --detach --name importer -v shop_data:/in ledger:1");
+    let mut client = server.spawn(".", "adopt --undo shop --yes");
+    let has_noticed =
+        |output: &String| output.contains("container importer") || output.contains("shop/web: remov");
+    let output = wait_until("the command meets the container", 60, || client.output(), has_noticed);
+    assert!(output.contains("waiting for the end of container importer"), "{output}");
+    writer.check(|| server.read(0, 8000, "/data/log"));
+
+    server.dockerds[0].run_line("rm --force importer");
+    assert_eq!(wait_for("the command ends", 120, || client.exit_code()), 0, "{}", client.output());
+    server.expect_shop_in_docker(&writer);
+}
+
+#[test]
+fn the_refusal_of_another_user_does_not_advise_the_removal_of_live_data() {
+    let server = Server::start(Engine::Debian13);
+    server.up("shop", SHOP);
+    server.expect("adopt --yes", 0, &["shop: adopted"]);
+    server.dockerds[0].run_line("run --detach --name importer -v shop_data:/in ledger:1");
+    let printed = server.expect("adopt importer --yes", 1, &["shop_data with the data of shop/web"]);
+    assert!(!printed.contains("volume rm"), "{printed}");
 }
 
 /// Returns a service that keeps a connection open.
