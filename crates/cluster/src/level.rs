@@ -39,8 +39,10 @@ impl Level {
     pub const EIGHTH: Level = Level(8);
     /// Releases as the only record of a change, and reasons as values.
     pub const NINTH: Level = Level(9);
+    /// Identities of data, and restore points for each new image.
+    pub const TENTH: Level = Level(10);
     /// Highest level that this version supports.
-    pub const NEWEST: Level = Level::NINTH;
+    pub const NEWEST: Level = Level::TENTH;
 
     /// Returns whether this is the first level, which is not serialized because older versions do not know
     /// the field.

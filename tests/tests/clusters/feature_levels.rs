@@ -47,7 +47,7 @@ secrets: {{word: {{file: ./word}}}}
             |all: &Vec<wharf_tests::ControllerView>| all.iter().all(|controller| controller.reachable);
         wait_until("all controllers are reachable", 60, || cluster.controllers(), is_complete);
     }
-    wait_for_level(&cluster, "5 of 9");
+    wait_for_level(&cluster, "5 of 10");
     cluster.kill_controller(2);
     wait_until(
         "its loss is known",
@@ -67,7 +67,7 @@ secrets: {{word: {{file: ./word}}}}
     assert!(read_check().is_null());
 
     cluster.run_line("controller rm c3 --force --yes");
-    wait_for_level(&cluster, "9");
+    wait_for_level(&cluster, "10");
     for request in requests {
         cluster.run_line(request);
     }

@@ -482,3 +482,21 @@ impl Level {
     /// A node with a full disk accepts the restart of its own tasks, if no other node takes tasks.
     pub const RESTARTS_DESPITE_FULL_DISK: Level = Level::NINTH;
 }
+
+/// Features of level 10 for restore points.
+impl Level {
+    /// Each new image gets a point with all data that it can reach, and a point keeps its release.
+    pub const COMPLETE_POINTS: Level = Level::TENTH;
+}
+
+/// Features of level 10 for the identity of data.
+impl Level {
+    /// A volume has an id, and the data of a path is that path on one node.
+    pub const DATA_IDENTITIES: Level = Level::TENTH;
+}
+
+/// Features of level 10 for restarts.
+impl Level {
+    /// The restart of several services is one release, in the order of their dependencies.
+    pub const STACK_RESTARTS: Level = Level::TENTH;
+}
