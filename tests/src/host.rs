@@ -222,6 +222,12 @@ impl Host {
         run(&["-n", &self.switch, "link", "set", &self.port, "down"]);
     }
 
+    /// Returns the line for a shell that does what [`Host::disconnect`] does.
+    #[must_use]
+    pub fn format_disconnect(&self) -> String {
+        format!("ip -n {} link set {} down", self.switch, self.port)
+    }
+
     /// Connects the host to its switch again.
     ///
     /// # Panics

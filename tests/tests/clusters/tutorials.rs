@@ -3,13 +3,14 @@
 
 #![allow(clippy::unwrap_used, reason = "this is a test; clippy only sees that of test functions")]
 
+mod installation;
 mod output;
-mod reader;
+pub(crate) mod reader;
 mod screen;
 
 use reader::Reader;
-use std::fs;
-use wharf_tests::{Cluster, Host, Options, Process, wait_until};
+use std::{collections::BTreeSet, fs};
+use wharf_tests::{Cluster, Host, Options, Process, import_busybox, wait_until};
 
 /// Has the masks for outputs, and a directory for each image that stands for one of Docker Hub.
 const FILES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/manual");
@@ -82,6 +83,60 @@ fn start_file_server(cluster: &Cluster, directory: &str) -> (Host, Process) {
     (host, server)
 }
 
+/// Waits until the four replicas of `site/web` run, on exactly these nodes.
+fn wait_for_site(cluster: &Cluster, nodes: &[&str]) {
+    let list_nodes = || Vec::from_iter(cluster.running_tasks("site/web").into_iter().map(|task| task.node));
+    wait_until("the replicas are spread", 60, list_nodes, |found| {
+        let used = BTreeSet::from_iter(found.iter().map(String::as_str));
+        found.len() == 4 && used.iter().eq(nodes)
+    });
+}
+
+/// The cluster has the nodes, the image and the example of `deploy/quickstart`.
+#[test]
+fn the_session_of_the_readme_works() {
+    let cluster = Cluster::start_with(Options { controllers: 1, ..Options::with_real_timeouts() });
+    let image = import_busybox(&cluster, "latest");
+    let example = fs::read_to_string(format!("{FILES}/../../deploy/examples/hello.yaml")).unwrap();
+    cluster.apply(&example.replace("10.77.0.20:5000/busybox:latest", &image));
+    let disconnect = cluster.agent_host(2).format_disconnect();
+    // A busy machine may need longer than the reader's.
+    let wait = "until wharf get nodes a3 | grep -q down && \
+                [ $(wharf get tasks site --state running -o name | wc -l) = 4 ]; do sleep 1; done";
+    let replacements =
+        [("ip link set wqs-a3 down", disconnect.as_str()), ("sleep 10", wait), ("10.77.0.", "10.88.0.")];
+    Reader::open(&cluster, "README.md", &replacements).follow("A first session");
+    wait_for_site(&cluster, &["a1", "a2"]);
+}
+
+/// `machines::the_tour_adds_three_machines` follows the first step.
+#[test]
+fn the_tour_works_on_three_nodes() {
+    const TOUR: &str = "docs/tour.md";
+    let mut cluster = Cluster::start_with(Options { controllers: 1, ..Options::with_real_timeouts() });
+    cluster.run_ok(&["registry", "set", &cluster.registry_address(), "--default"]);
+    add_nginx(&cluster);
+    let addresses =
+        [("203.0.113.7", "10.88.0.31"), ("203.0.113.8", "10.88.0.32"), ("203.0.113.9", "10.88.0.33")];
+
+    let mut reader = Reader::open(&cluster, TOUR, &addresses);
+    reader.follow("2. Declare a service");
+    assert_contains(&reader.run("curl -sSf --noproxy '*' http://203.0.113.9:8080/"), "Welcome");
+    reader.follow("3. Scale it");
+    wait_for_site(&cluster, &["a1", "a2", "a3"]);
+    reader.follow("4. Query the cluster");
+    reader.follow("5. Drain a node");
+    wait_for_site(&cluster, &["a1", "a3"]);
+    drop(reader);
+
+    cluster.cut_power(2);
+    wait_for_site(&cluster, &["a1", "a2"]);
+    Reader::open(&cluster, TOUR, &addresses).follow("6. Lose a node");
+    cluster.restore_power(2);
+    cluster.wait_for_output("get nodes a3", &["ready"]);
+    Reader::open(&cluster, TOUR, &addresses).follow("What comes next");
+}
+
 /// `tools/scripts/test-machines` types the first step, which needs a machine with SSH and systemd.
 #[test]
 fn the_first_guide_works_on_one_server() {
@@ -120,12 +175,10 @@ fn the_first_guide_works_on_one_server() {
 #[test]
 fn an_application_is_updated_and_returns_with_its_data() {
     let cluster = start_cluster(Options { controllers: 1, agents: 1, ..Options::default() });
-    let mut readers =
-        ["docs/updating.md", "docs/outdated.md", "README.md"].map(|name| Reader::open(&cluster, name, &[]));
-    let [updating, outdated, readme] = &mut readers;
-    updating.follow_guide();
-    outdated.follow_guide();
-    readme.follow("An update that fails");
+    let mut readers = ["docs/updating.md", "docs/outdated.md"].map(|name| Reader::open(&cluster, name, &[]));
+    for reader in &mut readers {
+        reader.follow_guide();
+    }
 }
 
 #[test]
@@ -210,8 +263,7 @@ fn the_steps_from_a_first_service_to_updates_work() {
     for expected in ["[y/N]", "Welcome", "site/web.1", "GET / HTTP/1.1"] {
         assert_contains(&printed, expected);
     }
-    let printed = reader.follow("Replicas and health checks");
-    assert_contains(&printed, "site/web: scaling down removes");
+    Reader::open(&cluster, "docs/replicas.md", &[]).follow_guide();
     let nodes = list_nodes("site/web");
     assert!(nodes.len() == 3 && nodes.iter().any(|node| *node != nodes[0]), "{nodes:?}");
     assert_contains(&reader.follow("Configs"), "Hello from Wharf");
@@ -226,8 +278,11 @@ fn the_steps_from_a_first_service_to_updates_work() {
     reader.run("wharf apply -f shop.yaml");
     assert_eq!(list_runs(), runs, "the unchanged job does not run again");
 
-    reader.follow("Choose nodes with labels");
+    let printed = Reader::open(&cluster, "docs/queries.md", &[]).follow("Ask what runs where");
+    assert_contains(&printed, "shop_data");
+    Reader::open(&cluster, "docs/placement.md", &[]).follow_guide();
     assert_eq!((list_nodes("tools/cache"), list_nodes("tools/status").len()), (vec!["a1".to_owned()], 2));
+    reader.run("wharf rm tools");
     assert_contains(&reader.follow("Updates"), "nginx:1.28-alpine");
     let tasks = cluster.wait_for_running("site/web", 3, 60);
     assert!(tasks.iter().all(|task| task.image.contains("nginx:1.27-alpine")), "{tasks:#?}");

@@ -21,10 +21,39 @@ const SHOWN_WIDTH: u16 = 110;
 /// Width for other commands, at which their tables keep all columns.
 const FULL_WIDTH: u16 = 200;
 
-/// Reader of a page, with a directory and a shell on the client's host. All pages of a test share the
+/// Computer on which the reader types.
+pub trait Computer {
+    /// Returns a `bash` that finds `wharf` and its contexts.
+    fn create_bash(&self) -> Command;
+    /// Returns the directory for the reader's files.
+    fn find_directory(&self) -> PathBuf;
+    /// Returns the address of the registry that stands for Docker Hub, if there is one.
+    fn find_public_registry(&self) -> Option<String>;
+}
+
+impl Computer for Cluster {
+    fn create_bash(&self) -> Command {
+        let wharf = self.client_command(&[]);
+        let mut bash = self.client_host().command("bash");
+        let program = PathBuf::from(wharf.get_args().last().unwrap());
+        let path = format!("{}:{}", program.parent().unwrap().display(), std::env::var("PATH").unwrap());
+        bash.envs(wharf.get_envs().filter_map(|(name, value)| Some((name, value?)))).env("PATH", path);
+        bash
+    }
+
+    fn find_directory(&self) -> PathBuf {
+        self.path("reader").into()
+    }
+
+    fn find_public_registry(&self) -> Option<String> {
+        Some(self.registry_address())
+    }
+}
+
+/// Reader of a page, with a directory and a shell on a computer. All pages of a test share the
 /// directory. Dropping the reader fails the test if a shown output was wrong, so that a run names them all.
 pub struct Reader<'a> {
-    cluster: &'a Cluster,
+    computer: &'a dyn Computer,
     path: PathBuf,
     lines: Vec<String>,
     replacements: &'a [(&'a str, &'a str)],
@@ -35,16 +64,16 @@ pub struct Reader<'a> {
 impl<'a> Reader<'a> {
     /// Opens a page by its path in the repository. In its commands, the second text of each pair replaces
     /// the first.
-    pub fn open(cluster: &'a Cluster, name: &str, replacements: &'a [(&'a str, &'a str)]) -> Self {
+    pub fn open(computer: &'a dyn Computer, name: &str, replacements: &'a [(&'a str, &'a str)]) -> Self {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(name);
         let page = fs::read_to_string(&path).unwrap();
         for (text, _) in replacements {
             assert!(page.contains(text), "{name} no longer contains {text}");
         }
-        let directory = PathBuf::from(cluster.path("reader"));
+        let directory = computer.find_directory();
         fs::create_dir_all(&directory).unwrap();
         let lines = page.lines().map(str::to_owned).collect();
-        Reader { cluster, path, lines, replacements, differences: Vec::new(), directory }
+        Reader { computer, path, lines, replacements, differences: Vec::new(), directory }
     }
 
     /// Follows all sections before the one with the heading "Reference".
@@ -108,10 +137,10 @@ impl<'a> Reader<'a> {
         if code != exit_code {
             self.differences.push(format!("exit code {code} instead of {exit_code}:\n{report}"));
         }
-        // The cluster's registry stands for Docker Hub, whose name is not printed.
-        let registry = format!("{}/", self.cluster.registry_address());
+        // The name of Docker Hub is not printed.
+        let registry = self.computer.find_public_registry().map(|address| format!("{address}/"));
         let restore_names = |line: &String| {
-            let line = line.replace(&registry, "");
+            let line = registry.as_ref().map_or_else(|| line.clone(), |registry| line.replace(registry, ""));
             self.replacements.iter().fold(line, |line, (text, replacement)| line.replace(replacement, text))
         };
         let output = Vec::from_iter(output.iter().map(restore_names));
@@ -143,14 +172,14 @@ impl<'a> Reader<'a> {
         let command = self.replacements.iter().fold(command.to_owned(), replace);
         let shell = self.create_shell(&format!("{command}\necho \"[exit $?]\""));
         let mut terminal = Terminal::start(shell, 50, width);
-        let mut is_answered = false;
+        let mut answered = 0;
         let read = || {
             let screen = terminal.screen();
             if let Some((_, answer)) =
-                ANSWERS.iter().find(|(prompt, _)| !is_answered && screen.contains(prompt))
+                ANSWERS.iter().find(|(prompt, _)| screen.matches(prompt).count() > answered)
             {
                 terminal.send_keys(answer.as_bytes());
-                is_answered = true;
+                answered += 1;
             }
             screen
         };
@@ -164,14 +193,10 @@ impl<'a> Reader<'a> {
 
     /// Returns a shell with the program `wharf`.
     fn create_shell(&self, script: &str) -> Command {
-        let wharf = self.cluster.client_command(&[]);
-        let mut shell = self.cluster.client_host().command("bash");
-        let program = PathBuf::from(wharf.get_args().last().unwrap());
-        let path = format!("{}:{}", program.parent().unwrap().display(), std::env::var("PATH").unwrap());
-        shell.envs(wharf.get_envs().filter_map(|(name, value)| Some((name, value?))));
+        let mut shell = self.computer.create_bash();
         // Progress bars appear as on a user's terminal.
         shell.env_remove("NO_COLOR").env("TERM", "xterm").env("FILES", FILES);
-        shell.args(["-o", "pipefail", "-c", script]).env("PATH", path).current_dir(&self.directory);
+        shell.args(["-o", "pipefail", "-c", script]).current_dir(&self.directory);
         shell
     }
 }
