@@ -134,6 +134,7 @@ implement_calls! {
         scale_services(ScaleServicesRequest) -> WriteResponse = stacks::scale_services;
         switch_services(SwitchServicesRequest) -> WriteResponse = stacks::switch_services;
         restart_service(RestartServiceRequest) -> WriteResponse = stacks::restart_service;
+        restart_services(RestartServicesRequest) -> WriteResponse = stacks::restart_services;
         promote_rollout(PromoteRolloutRequest) -> WriteResponse = stacks::promote_rollout;
         plan_undo(PlanUndoRequest) -> v1::UndoPlan = undo::plan_undo;
         undo_rollout(UndoRolloutRequest) -> WriteResponse = undo::undo_rollout;

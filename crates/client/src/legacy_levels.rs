@@ -58,12 +58,27 @@ impl Client {
         self.check_level(Some(Level::DEFAULT_BACKUPS)).await
     }
 
+    /// Checks that the controllers can restart several services of a stack in one release.
+    pub(crate) async fn check_stack_restart_level(&self, stack: &str) -> Result<()> {
+        let needed = Level::STACK_RESTARTS;
+        let Some(level) = self.find_level_below(needed).await? else { return Ok(()) };
+        Err(Error::failed(format!(
+            "the restart of several services of {stack} needs feature level {needed}, and the cluster has level \
+             {level}: finish its upgrade, or restart one service at a time"
+        )))
+    }
+
+    /// Returns the cluster's feature level if it is below `needed`.
+    async fn find_level_below(&self, needed: Level) -> Result<Option<u32>> {
+        let controllers: Vec<Controller> = self.list(&list_request(Kind::Controller)).await?;
+        let level = controllers.iter().map(|controller| controller.cluster_level).max();
+        Ok(level.filter(|level| *level < needed.0.into()))
+    }
+
     /// Fails if the cluster's feature level is below `needed`. `None` means that every level suffices.
     async fn check_level(&self, needed: Option<Level>) -> Result<()> {
         let Some(needed) = needed else { return Ok(()) };
-        let controllers: Vec<Controller> = self.list(&list_request(Kind::Controller)).await?;
-        let level = controllers.iter().map(|controller| controller.cluster_level).max();
-        let Some(level) = level.filter(|level| *level < needed.0.into()) else { return Ok(()) };
+        let Some(level) = self.find_level_below(needed).await? else { return Ok(()) };
         let settings = if needed == Level::DISPOSABLE_PATHS {
             "the paths of x-wharf-disposable, www and passwords of routes, and the settings of nightly backups"
         } else if needed == Level::EIGHTH {

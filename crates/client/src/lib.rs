@@ -39,6 +39,7 @@ pub mod project;
 pub mod release_changes;
 pub mod removals;
 pub mod repository;
+mod restarts;
 pub mod rollout;
 pub mod selection;
 mod session;

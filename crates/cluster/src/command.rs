@@ -176,6 +176,8 @@ pub enum Command {
     ScaleServices { replicas: Vec<(ServiceName, u32)> },
     /// Replaces every task of a service without a change of its spec, or starts a scheduled job.
     RestartService { service: ServiceName },
+    /// Replaces every task of some services of a stack, in one release. (Since feature level 10.)
+    RestartServices { stack: String, services: BTreeSet<String> },
     /// Stops or starts services of a stack; all of them if none is named. (Since feature level 9.)
     SwitchServices { stack: String, services: Vec<String>, switch: crate::model::Switch },
     /// Takes releases of a stack back, as the leader has planned it. (Since feature level 8.)

@@ -179,6 +179,8 @@ Examples:
     ///
     /// The tasks of a service are replaced according to its update_config, as by wharf rollout restart.
     ///
+    /// Services of one stack restart as one release, in the order of depends_on.
+    ///
     /// A job with a schedule runs now if you name it, but not if you name its stack.
     Restart(Restart),
     /// Move a running task to another node, with its memory

@@ -1,20 +1,6 @@
-//! Restarts services, and tells which have ended.
+//! Tells which services have ended, and so need a restart.
 
-use crate::{
-    client::{Client, request_id},
-    failure::Result,
-};
-use wharf_proto::v1::{RestartServiceRequest, Service};
-
-/// Asks for new tasks of a service, and does not wait for them.
-///
-/// # Errors
-/// If the cluster rejects the request.
-pub(crate) async fn restart_service(client: &Client, service: &str) -> Result<()> {
-    let request = RestartServiceRequest { request_id: request_id(), service: service.to_owned() };
-    client.write(request, async |mut api, request| api.restart_service(request).await).await?;
-    Ok(())
-}
+use wharf_proto::v1::Service;
 
 /// Returns whether nothing of a service runs, and its restart policy allows no further attempt. Jobs never
 /// count, because a half-done one may not be safe to repeat.

@@ -37,7 +37,7 @@ fn the_project_decides_only_where_a_command_would_fail() {
     assert_eq!(cluster.run(&["ps", "-q"]).expect_success().lines().count(), 4);
     assert_eq!(cluster.run(&["ps", "-q", "db"]).expect_success(), "gitea/db.1\n");
     cluster.run(&["restart", "--detach"]).expect_success();
-    assert_eq!(cluster.script.writes().len(), 3);
+    assert_eq!(cluster.script.writes().len(), 1);
     std::fs::remove_file(cluster.directory.path().join("compose.yaml")).unwrap();
     cluster.run(&["restart"]).expect_failure(2, &["directory of a project"]);
     cluster.run(&["ps", "db"]).expect_failure(2, &["ambiguous"]);

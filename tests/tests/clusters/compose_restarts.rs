@@ -1,5 +1,5 @@
 //! Tests what containers of a Compose file keep and may do as under Docker: their own files after a restart,
-//! set-group-ID programs, and mounts whose sources are missing.
+//! set-group-ID programs, and mounts whose sources are missing. Also tests the order in which a stack restarts.
 
 use std::{
     fs,
@@ -54,6 +54,94 @@ fn containers_restart_and_mount_as_under_compose() {
     check_mistyped_mounts(&cluster, &image);
     check_missing_read_only_source(&cluster, &image);
     check_set_group_id(&cluster);
+}
+
+/// Each start of `db` serves another text, and each run of `setup` copies it. `api` and `app` come before
+/// these in the alphabet, and crash if they cannot read the text.
+fn create_ordered_stack(image: &str, app_version: u32) -> String {
+    format!(
+        r#"name: order
+x-service: &service
+  image: {image}
+  init: true
+  restart: always
+services:
+  api:
+    <<: *service
+    command: [sh, -c, "cp /shared/text /seen && exec sleep 1d"]
+    volumes: ["shared:/shared"]
+    depends_on: {{setup: {{condition: service_completed_successfully}}}}
+  app:
+    <<: *service
+    environment: {{VERSION: "{app_version}"}}
+    command: [sh, -c, "wget -qO /seen http://db/text && exec sleep 1d"]
+    depends_on: {{db: {{condition: service_healthy}}}}
+  db:
+    <<: *service
+    command: [sh, -c, "sleep 2; cat /proc/sys/kernel/random/uuid >/tmp/text; exec httpd -f -h /tmp"]
+    healthcheck:
+      test: [CMD, wget, -qO-, "http://127.0.0.1/text"]
+      timeout: 30s
+      start_period: 2m
+      start_interval: 200ms
+  setup:
+    <<: *service
+    restart: "no"
+    command: [sh, -c, "rm -f /shared/text; sleep 2; wget -qO /shared/text http://db/text"]
+    volumes: ["shared:/shared"]
+    depends_on: {{db: {{condition: service_healthy}}}}
+volumes:
+  shared:
+"#
+    )
+}
+
+#[test]
+fn a_stack_restarts_as_one_release_in_the_order_of_its_dependencies() {
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
+    let image = import_busybox(&cluster, "1");
+    let file = cluster.write_file("order.yaml", &create_ordered_stack(&image, 1));
+    cluster.run_ok(&["apply", "--yes", "-f", &file]);
+    let mut text = cluster.run_line("exec order/db cat /tmp/text");
+    let list_origins = || {
+        let releases = wait_for("the releases are listed", 30, || cluster.try_releases("order"));
+        Vec::from_iter(releases.iter().map(|release| release["origin"].clone()))
+    };
+    let recreate = format!("compose -f {file} up -d --force-recreate");
+    for (line, app_version, origins) in [
+        ("restart order/", 1, &["restart"][..]),
+        (&format!("compose -f {file} restart"), 1, &["restart"]),
+        (&recreate, 1, &["restart"]),
+        (&recreate, 2, &["restart", "apply", "restart"]),
+    ] {
+        cluster.write_file("order.yaml", &create_ordered_stack(&image, app_version));
+        let earlier = list_origins().len();
+        cluster.run_line(line);
+        assert_eq!(list_origins()[earlier..], *origins, "{line}");
+        let previous = std::mem::replace(&mut text, cluster.run_line("exec order/db cat /tmp/text"));
+        assert_ne!(text, previous, "{line}");
+        for service in ["order/api", "order/app"] {
+            assert_eq!(cluster.run_line(&format!("exec {service} cat /seen")), text, "{line}: {service}");
+            let tasks = cluster.all_tasks(service);
+            assert!(tasks.iter().all(|task| task.state != "failed"), "{line}: {tasks:#?}");
+        }
+    }
+}
+
+#[test]
+fn during_an_upgrade_only_single_services_restart() {
+    let controller_args = vec!["--max-level=9".to_owned()];
+    let cluster =
+        Cluster::start_with(Options { controllers: 1, agents: 1, controller_args, ..Options::default() });
+    let image = import_busybox(&cluster, "1");
+    let service = format!("{{image: '{image}', init: true, command: [sleep, 1d]}}");
+    cluster.apply(&format!("name: old\nservices: {{app: {service}, db: {service}}}"));
+    let read_task = || cluster.wait_for_running("old/app", 1, 60).remove(0).id;
+    let task = read_task();
+    cluster.expect_refusal("restart old/", "finish its upgrade, or restart one service at a time");
+    assert_eq!(read_task(), task);
+    cluster.run_line("restart old/app");
+    assert_ne!(read_task(), task);
 }
 
 fn check_own_files(cluster: &mut Cluster, image: &str) {

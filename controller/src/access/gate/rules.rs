@@ -58,6 +58,7 @@ const STACK_METHODS: &[&str] = &[
     "RenameContainer",
     "ReportBuild",
     "RestartService",
+    "RestartServices",
     "RestartTasks",
     "RunVolumeJob",
     "ScaleServices",

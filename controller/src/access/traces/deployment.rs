@@ -51,6 +51,7 @@ impl Scope {
                 ("start services", Scope::Stack(stack.clone()))
             }
             Command::RestartService { service } => ("restart service", only(service)),
+            Command::RestartServices { stack, .. } => ("restart services", Scope::Stack(stack.clone())),
             Command::RollBack { rollback } => match &rollback.named {
                 Some(name) => ("roll back service", only(&ServiceName::new(&rollback.spec.name, name))),
                 None => ("roll back stack", Scope::Stack(rollback.spec.name.clone())),

@@ -23,7 +23,8 @@ use wharf_cluster::{
 };
 use wharf_proto::v1::{
     ApplyStackRequest, PromoteRolloutRequest, RemoveServiceRequest, RemoveStackRequest, ReportBuildRequest,
-    RestartServiceRequest, ScaleServicesRequest, SwitchServicesRequest, WriteResponse,
+    RestartServiceRequest, RestartServicesRequest, ScaleServicesRequest, SwitchServicesRequest,
+    WriteResponse,
 };
 
 /// Largest number of services that one request names.
@@ -121,6 +122,18 @@ pub(super) async fn restart_service(
         check_not_a_container(known)?;
     }
     write(call, &request.request_id, Command::RestartService { service }).await
+}
+
+pub(super) async fn restart_services(
+    call: &Call,
+    request: RestartServicesRequest,
+) -> Result<WriteResponse, Status> {
+    let RestartServicesRequest { request_id, stack, services } = request;
+    if services.is_empty() || services.len() > MAX_SERVICES {
+        return Err(Status::invalid_argument(format!("services: must name 1 to {MAX_SERVICES} services")));
+    }
+    write(call, &request_id, Command::RestartServices { stack, services: services.into_iter().collect() })
+        .await
 }
 
 /// Stores or ends the failed build of a stack. A report that changes nothing is not proposed, so the usual

@@ -57,7 +57,10 @@ impl Command {
             Command::ExplainScaling { service, obstacle, awake_reason } => {
                 services::scaling::explain(*service, *obstacle, awake_reason)
             }
-            Command::RestartService { service } => services::restart(service),
+            Command::RestartService { service } => services::restarts::restart(service),
+            Command::RestartServices { stack, services: names } => {
+                services::restarts::restart_together(stack, names)
+            }
             Command::SwitchServices { stack, services: names, switch } => {
                 services::stops::switch(stack, names, *switch)
             }

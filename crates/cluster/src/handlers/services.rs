@@ -1,4 +1,4 @@
-//! Commands that change one service: remove, scale, restart, and change the state of its rollout.
+//! Commands that change one service: remove, scale, and change the state of its rollout.
 //!
 //! A service keeps numbered versions of its task template. A command that changes `template_version` starts a
 //! rollout, which the orchestrator then carries out. A rollback is a rollout to an older version. A restart
@@ -20,6 +20,7 @@ pub(super) mod kept_numbers;
 pub(super) mod legacy;
 mod legacy_reverts;
 mod renames;
+pub(super) mod restarts;
 pub(super) mod run_queue;
 pub(super) mod runs;
 pub(super) mod scaling;
@@ -243,33 +244,6 @@ fn check_suspension(name: &ServiceName, number: u32) -> Result<(), Rejection> {
         )));
     }
     Ok(())
-}
-
-/// Replaces all tasks of a service. For a job with a schedule, starts an execution instead.
-pub(crate) fn restart(name: &ServiceName) -> Handler<'_> {
-    let check = move |user: User| {
-        user.check_restart(name)?;
-        stops::check_start(user, &name.stack, &[name.service.to_string()])
-    };
-    let audit = move |state: &State| AuditEntry::for_service(state, "service.restart", name);
-    Rules::for_users(Level::FIRST, check, audit).with_effects(move |state| {
-        let service = find_service(state, name)?;
-        check_not_a_run(service)?;
-        if service.spec.schedule.is_some() {
-            return executions::start_now(state, service);
-        }
-        if !service.spec.parameters.is_empty() {
-            return Err(RejectionKind::RestartWithParameters.advise(
-                state.level(),
-                [&["job", "start", &name.to_string(), "NAME=VALUE"]],
-                |[command]| format!("job {name} has parameters; to run it: {command}"),
-            ));
-        }
-        let mut events = update_stack_versions(state, [name.stack.clone()]);
-        events.push(derive_restart(service, &service.spec));
-        restart_dependents(state, &name.stack, &mut events);
-        Ok(record_release(state, ReleaseOrigin::Restart, events))
-    })
 }
 
 /// Adds restarts to `events`: a service restarts if `events` start a rollout of a service that it depends on,

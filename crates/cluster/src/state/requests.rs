@@ -45,7 +45,9 @@ impl Reply {
     pub(super) fn of(state: &State, command: &Command, events: &[Event]) -> Reply {
         let stack = match command {
             Command::ApplyStack { spec, .. } => Some(spec.name.as_str()),
-            Command::SwitchServices { stack, .. } => Some(stack.as_str()),
+            Command::SwitchServices { stack, .. } | Command::RestartServices { stack, .. } => {
+                Some(stack.as_str())
+            }
             Command::RollBack { rollback } => Some(rollback.spec.name.as_str()),
             Command::RestartService { service } | Command::UndoRollout { service, .. } => {
                 Some(&*service.stack)

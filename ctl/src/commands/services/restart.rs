@@ -8,10 +8,7 @@ use crate::{
     interact::open_session,
     names::{self, ResolvedName},
     output::{advise_wharf, print_line},
-    steps::{
-        follow::{self, Scope},
-        restarts::restart_service,
-    },
+    steps::follow::{self, Scope},
 };
 use std::{collections::BTreeSet, time::Duration};
 use tokio::time::timeout;
@@ -20,8 +17,8 @@ use wharf_proto::v1::{
     GetRequest, Interaction, Kind, RestartTasksRequest, Service, StopContainer, interaction::What,
 };
 
-/// Replaces single tasks, and the tasks of services one after another. Waits until the new tasks run. A
-/// standalone container is stopped and started again by its node.
+/// Replaces single tasks, and the tasks of services. Waits until the new tasks run. A standalone container
+/// is stopped and started again by its node.
 ///
 /// # Errors
 /// If a task or service does not exist, or a new task does not run.
@@ -61,9 +58,7 @@ pub(crate) async fn restart(client: &Client, args: Restart, wait_timeout: Durati
     let followed: Vec<String> =
         affected.into_iter().filter(|service| !containers.contains(service)).collect();
     let before = follow::record_state_of_services(client, &followed).await?;
-    for service in services {
-        restart_service(client, &service).await?;
-    }
+    client.restart_services(&services).await?;
     if !single_tasks.is_empty() {
         let request = RestartTasksRequest { request_id: request_id(), tasks: single_tasks };
         client.write(request, async |mut api, request| api.restart_tasks(request).await).await?;

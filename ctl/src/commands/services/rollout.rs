@@ -31,7 +31,7 @@ use wharf_cluster::{
     diff::Disclosure,
     model::{MASK, ReleaseOutcome, RolloutState},
 };
-use wharf_proto::v1::{PromoteRolloutRequest, RestartServiceRequest, Service, TemplateVersion};
+use wharf_proto::v1::{PromoteRolloutRequest, Service, TemplateVersion};
 use wharf_units::text::clean_output_line;
 
 /// Runs a subcommand of `wharf rollout`.
@@ -87,8 +87,7 @@ pub(crate) async fn run(client: &Client, command: RolloutCommand, wait_timeout: 
         RolloutCommand::Restart { service, detach } => {
             let service = names::resolve_service(client, &service).await?;
             let before = follow::record_state_of_services(client, std::slice::from_ref(&service)).await?;
-            let request = RestartServiceRequest { request_id: request_id(), service: service.clone() };
-            client.write(request, async |mut api, request| api.restart_service(request).await).await?;
+            client.restart_services(std::slice::from_ref(&service)).await?;
             if detach {
                 return Ok(());
             }

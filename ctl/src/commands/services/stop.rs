@@ -172,15 +172,20 @@ pub(crate) async fn start(client: &Client, args: Start, wait_timeout: Duration) 
     let mut followed = Vec::new();
     for (stack, names) in &targets.stacks {
         let switched = client.switch_services(stack, names, Switch::Start).await?;
-        for service in list_concerned(&switched, names) {
+        let concerned = list_concerned(&switched, names);
+        let ended = concerned.iter().filter(|service| {
+            !switched.changed.contains(&service.name) && restarts::has_failed_for_good(service)
+        });
+        let ended = Vec::from_iter(ended.map(|service| service.name.clone()));
+        client.restart_services(&ended).await?;
+        for service in concerned {
             let name = &service.name;
             if service.activity() == Some(Activity::Stopped) {
                 let command = advise_wharf(["scale", &format!("{name}=1")]);
                 print_line(&format!("{name}: has 0 replicas; to give it one: {command}"))?;
                 continue;
             }
-            if !switched.changed.contains(name) && restarts::has_failed_for_good(service) {
-                restarts::restart_service(client, name).await?;
+            if ended.contains(name) {
                 print_line(&format!("{name}: had ended, and starts again"))?;
             } else if !switched.changed.contains(name) {
                 print_line(&format!("{name}: was not stopped"))?;

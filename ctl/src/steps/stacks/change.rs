@@ -8,7 +8,6 @@ use crate::{
     registries::Registries,
     steps::{
         follow::{self, Scope, StateBeforeChange},
-        restarts::restart_service,
         routes::print_stack_routes,
         stacks::{
             builds, directories, image_names, permits, pin, plan, published, pulled_images, standby_restarts,
@@ -20,6 +19,7 @@ use wharf_client::{
     apply::Stack,
     images::{CurrentImages, Image, list_unpinned},
     plan::PlannedStack,
+    selection::add_dependencies,
 };
 use wharf_cluster::{keywords::Keyword, model::PullPolicy};
 use wharf_proto::v1::{PlanStackResponse, PlannedNote, Service, Task};
@@ -204,7 +204,7 @@ impl<'a> Change<'a> {
         plan::check_losses(plan, self.args.accept_loss)
     }
 
-    /// Uploads the data that the plan needs, and applies it. Then restarts the unchanged services that
+    /// Uploads the data that the plan needs, and applies it. Also restarts the unchanged services that
     /// `needs_restart` selects.
     pub(crate) async fn submit(
         &self,
@@ -218,17 +218,40 @@ impl<'a> Change<'a> {
         directories::upload_data(client, &mut spec, &plan.uploads, yes).await?;
         let names = Vec::from_iter(spec.services.keys().map(|name| format!("{stack}/{name}")));
         let scope = if self.left_out.is_empty() { Scope::for_stack(&spec) } else { Scope::Services(names) };
+        let mut restarted = self.list_unchanged(&plan).await?;
+        restarted.retain(needs_restart);
+        let restarted = restarted.into_iter().map(|service| service.name);
+        let (early, late): (Vec<_>, Vec<_>) =
+            restarted.partition(|name| self.must_restart_first(name, &plan));
+        self.restart(&early).await?;
+        // That release is the only change that the stack may have had since the plan.
+        let version = plan.version + u64::from(!early.is_empty());
         // Record the state before the change, so that the wait ignores earlier failures.
         let before = follow::record_state(client, &[stack]).await?;
         let restarting = standby_restarts::list_affected_tasks(client, stack, &plan).await?;
-        let unchanged = self.list_unchanged(&plan).await?;
-        client.apply_stack_with(spec, plan.version, self.args.accept_loss).await?;
+        client.apply_stack_with(spec, version, self.args.accept_loss).await?;
         pulled_images::forget(client, &self.stack.spec)?;
-        for service in unchanged.iter().filter(|service| needs_restart(service)) {
-            eprintln!("{}: starting it again, with unchanged settings", service.name);
-            restart_service(client, &service.name).await?;
-        }
+        self.restart(&late).await?;
         Ok(Submitted { scope, before, restarting })
+    }
+
+    /// Returns whether a changed service depends on this unchanged one, and could start while it restarts.
+    /// If it depends on a changed service itself, it has to follow that one.
+    fn must_restart_first(&self, service: &str, plan: &PlanStackResponse) -> bool {
+        let shorten = |name: &str| name.split_once('/').unwrap_or_default().1.to_owned();
+        let changed = plan.changes.iter().filter(|change| change.action != "unchanged");
+        let changed = Vec::from_iter(changed.map(|change| shorten(&change.service)));
+        let (project, service) = (&self.stack.project, shorten(service));
+        add_dependencies(project, &changed).contains(&service)
+            && !add_dependencies(project, &[service]).iter().any(|needed| changed.contains(needed))
+    }
+
+    async fn restart(&self, services: &[String]) -> Result<()> {
+        self.client.restart_services(services).await?;
+        for name in services {
+            eprintln!("{name}: starting it again, with unchanged settings");
+        }
+        Ok(())
     }
 
     /// Prints a plan, with the restarts that [`Change::submit`] adds to it.

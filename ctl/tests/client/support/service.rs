@@ -256,6 +256,10 @@ impl ControlApi for FakeControl {
         self.0.write("restart", &request.into_inner().request_id).await
     }
 
+    async fn restart_services(&self, request: Request<v1::RestartServicesRequest>) -> Reply<WriteResponse> {
+        self.0.write("restart several", &request.into_inner().request_id).await
+    }
+
     async fn switch_services(
         &self,
         request: Request<wharf_proto::v1::SwitchServicesRequest>,

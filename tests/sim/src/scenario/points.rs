@@ -251,8 +251,9 @@ impl Scenario {
                 self.update(is_broken);
             }
             13 => {
-                let service = ServiceName::new(STACK, self.rng.pick(["app", "db", "worker"]));
-                self.cluster.request(Command::RestartService { service });
+                let names: &[&str] = self.rng.pick([&["app"][..], &["app", "db", "worker"], &["worker"]]);
+                let services = names.iter().map(ToString::to_string).collect();
+                self.cluster.request(Command::RestartServices { stack: STACK.to_owned(), services });
             }
             14 => self.switch(Switch::Stop { timeout: None }),
             15 | 16 => self.switch(Switch::Start),

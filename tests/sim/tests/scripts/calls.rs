@@ -31,6 +31,8 @@ async fn route(call: &Call, request: http::Request<Body>) -> http::Response<Body
         "RemoveStack" => answer(request, |message| stacks::remove_stack(call, message)).await,
         "ScaleServices" => answer(request, |message| stacks::scale_services(call, message)).await,
         "SwitchServices" => answer(request, |message| stacks::switch_services(call, message)).await,
+        "RestartService" => answer(request, |message| stacks::restart_service(call, message)).await,
+        "RestartServices" => answer(request, |message| stacks::restart_services(call, message)).await,
         "PlanUndo" => answer(request, |message| undo::plan_undo(call, message)).await,
         "UndoRollout" => answer(request, |message| undo::undo_rollout(call, message)).await,
         "SetAvailability" => answer(request, |message| nodes::set_availability(call, message)).await,
@@ -66,8 +68,8 @@ fn list(state: &State, request: &v1::GetRequest) -> v1::GetResponse {
     };
     let objects: Vec<Object> = match request.kind() {
         Kind::Service => state.services_of(&request.stack).map(|service| convert(service)).collect(),
-        // No step adds a registry.
-        Kind::Registry => Vec::new(),
+        // No step adds a registry. Without controllers, the client assumes the newest feature level.
+        Kind::Registry | Kind::Controller => Vec::new(),
         other => panic!("scripts cannot list {other:?}; add it in {}", file!()),
     };
     let objects = objects.into_iter().map(|object| v1::Object { object: Some(object) }).collect();

@@ -93,7 +93,8 @@ pub enum Action {
         name: String,
     },
     Restart {
-        service: String,
+        #[arg(required = true)]
+        services: Vec<String>,
     },
     Follow {
         problem: String,

@@ -167,10 +167,7 @@ impl Session {
             }
             Action::Stop { name } => switch(client, name, Switch::Stop { timeout: None }).await?,
             Action::Start { name } => switch(client, name, Switch::Start).await?,
-            Action::Restart { service } => {
-                let service = service.parse().ok().context("the name of the service is invalid")?;
-                cluster.control.execute(Command::RestartService { service })?;
-            }
+            Action::Restart { services } => client.restart_services(services).await?,
             Action::Follow { problem, start, node } => {
                 *output += &remedies::wait_for_problem(cluster, problem, /* is_listed */ true)?;
                 let command = remedies::find_command(cluster, problem, start)?;

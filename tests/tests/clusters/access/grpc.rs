@@ -283,6 +283,13 @@ impl Objects {
                 encode!(SourceRequest { request_id: id, name: "shop" })
             }
             "RestartService" => encode!(RestartServiceRequest { request_id: id, service: "shop/idle" }),
+            "RestartServices" => {
+                encode!(RestartServicesRequest {
+                    request_id: id,
+                    stack: "shop",
+                    services: ["idle".to_owned()]
+                })
+            }
             "SwitchServices" => encode!(SwitchServicesRequest { request_id: id, stack: "shop", start: true }),
             "StartRun" => encode!(StartRunRequest { request_id: id, service: "shop/idle" }),
             "CancelRuns" => encode!(CancelRunsRequest { request_id: id, service: "shop/idle" }),

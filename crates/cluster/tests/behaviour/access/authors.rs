@@ -338,6 +338,31 @@ fn a_service_of_a_user_goes_on_without_its_permit_but_gets_no_further_work() {
 }
 
 #[test]
+fn a_restart_of_several_services_needs_the_rights_for_each() {
+    let mut world = World::at_newest_level(1);
+    permit(&mut world, "shop", &["privileged"]);
+    let mut stack = create_stack("shop", create_service(|_| {}));
+    let setup = modify(job("job:1", 1, 1), |spec| spec.template.container.isolation.privileged = true);
+    stack.services.insert("setup".to_owned(), setup);
+    deploy(&mut world, USER, stack);
+    let services = ["setup".to_owned(), "web".to_owned()].into();
+    let restart = Command::RestartServices { stack: "shop".to_owned(), services };
+    let entry = restart.describe(&world.state);
+    assert_eq!([entry.action, entry.object, entry.stack], ["service.restart", "shop/setup,shop/web", "shop"]);
+
+    let version = world.service("shop/web").version;
+    for roles in ["view:shop", "operate:blog"] {
+        assert_ne!(request(&mut world, roles, restart.clone()), "", "{roles}");
+    }
+    permit(&mut world, "shop", &["host-network"]);
+    assert!(request(&mut world, USER, restart.clone()).contains("wharf permit add shop privileged"));
+    assert_eq!(world.service("shop/web").version, version);
+    permit(&mut world, "shop", &["privileged"]);
+    assert_eq!(request(&mut world, "operate:shop", restart), "");
+    assert_ne!(world.service("shop/web").version, version);
+}
+
+#[test]
 fn the_refusal_for_an_own_volume_names_the_permit_of_its_directory() {
     let mut world = World::at_newest_level(1);
     permit(&mut world, "shop", &["bind:/srv/media"]);

@@ -1,0 +1,56 @@
+//! Restarts services.
+
+use crate::{Client, Result, request_id, rollout::list_stack_services};
+use std::collections::{BTreeMap, BTreeSet};
+use wharf_proto::v1::{RestartServiceRequest, RestartServicesRequest};
+
+impl Client {
+    /// Restarts the services with these full names, and does not wait for their tasks. Those of one stack
+    /// make one release, in which each service waits for the new tasks of its dependencies. A job with a
+    /// schedule runs now instead.
+    ///
+    /// # Errors
+    /// As [`Client::call`], or if the cluster's feature level has no restart of several services.
+    pub async fn restart_services(&self, names: &[String]) -> Result<()> {
+        let mut stacks: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+        for name in names {
+            let (stack, service) = name.split_once('/').unwrap_or(("", name));
+            stacks.entry(stack).or_default().insert(service);
+        }
+        for (stack, mut services) in stacks {
+            let mut jobs = Vec::new();
+            if services.len() > 1 {
+                for found in list_stack_services(self, stack).await? {
+                    let short_name = found.name.split_once('/').unwrap_or_default().1;
+                    if found.has_runs() && services.remove(short_name) {
+                        jobs.push(found.name);
+                    }
+                }
+            }
+            match Vec::from_iter(services).as_slice() {
+                [] => {}
+                // All feature levels have this call.
+                [service] => self.restart_one(format!("{stack}/{service}")).await?,
+                services => self.restart_several(stack, services).await?,
+            }
+            for job in jobs {
+                self.restart_one(job).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn restart_one(&self, service: String) -> Result<()> {
+        let request = RestartServiceRequest { request_id: request_id(), service };
+        self.write(request, |mut api, request| async move { api.restart_service(request).await }).await?;
+        Ok(())
+    }
+
+    async fn restart_several(&self, stack: &str, services: &[&str]) -> Result<()> {
+        self.check_stack_restart_level(stack).await?;
+        let services = services.iter().map(ToString::to_string).collect();
+        let request = RestartServicesRequest { request_id: request_id(), stack: stack.to_owned(), services };
+        self.write(request, |mut api, request| async move { api.restart_services(request).await }).await?;
+        Ok(())
+    }
+}
