@@ -7,7 +7,7 @@
 //!   every event; [`convergence`]: the expected state after the faults
 //! * [`features`]: runs with all features at once, and checks of what users see
 //! * [`world`]: all machines and pending events; [`queue`], [`time`], [`rng`], [`trace`], [`stats`],
-//!   [`options`], [`setup`]: its parts
+//!   [`options`], [`setup`]: its parts; [`recording`]: writes the logs of runs
 //! * [`net`], [`packets`], [`stream`], [`agent_disk`]: connections and disks that can lose data
 //! * [`controller`], [`observed_replica`], [`calls`], [`leader`], [`status_exchange`]: a controller;
 //!   [`node`], [`node_task`], [`session`]: an agent; [`program`]: what containers do
@@ -32,6 +32,7 @@ pub mod options;
 pub mod packets;
 pub mod program;
 pub mod queue;
+pub mod recording;
 pub mod rng;
 pub mod run;
 pub mod scenario;

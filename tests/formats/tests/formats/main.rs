@@ -6,6 +6,7 @@ mod fixtures;
 mod level7;
 mod level8;
 mod level9;
+mod logs;
 mod one_directory;
 mod stored_data;
 mod writer;

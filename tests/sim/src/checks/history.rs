@@ -2,6 +2,7 @@
 //! replica is compared with the result.
 
 use super::{Check, Checked, ensure};
+use crate::recording;
 use std::{
     collections::{BTreeMap, BTreeSet, hash_map::DefaultHasher},
     hash::{Hash, Hasher},
@@ -133,7 +134,7 @@ impl ExpectedHistory {
             });
         };
         let mut state = self.latest_state().cloned().unwrap_or_default();
-        let (expected, events) = state.execute(&envelope);
+        let (expected, events) = recording::execute(&mut state, &envelope);
         if let Some(request) = envelope.request {
             if let Some((first, response)) = self.requests.get(&request) {
                 // `Joins` reports a second registration, and would never see one if this check came first.

@@ -25,6 +25,7 @@ pub(crate) use guests::{Guests, Moment};
 
 use crate::{
     checks::{Check, Violation},
+    recording,
     rng::Rng,
 };
 use ledger::{Account, Writes, format_writes};
@@ -210,7 +211,7 @@ impl Cluster {
 
     fn execute(&mut self, command: Command) -> Outcome {
         let envelope = Envelope { at: self.now(), request: None, command, audit: None };
-        let (outcome, events) = Arc::make_mut(&mut self.state).execute(&envelope);
+        let (outcome, events) = recording::execute(Arc::make_mut(&mut self.state), &envelope);
         for event in &events {
             self.leader.orchestrator.observe(&self.state, event);
             self.leader.scheduler.observe(&self.state, event);

@@ -9,6 +9,7 @@ pub mod requests;
 
 use crate::{
     checks::{Check, Checked, Violation},
+    recording,
     rng::Rng,
 };
 use std::time::Duration;
@@ -219,8 +220,8 @@ impl Run {
 
     fn execute(&mut self, command: Command) -> Checked {
         let standby = self.find_standby();
-        let (_, events) =
-            self.state.execute(&Envelope { at: Timestamp(self.now), request: None, command, audit: None });
+        let envelope = Envelope { at: Timestamp(self.now), request: None, command, audit: None };
+        let (_, events) = recording::execute(&mut self.state, &envelope);
         for event in events {
             if let Event::StandbyPromoted { from, failover, .. } = event {
                 let (from, to) = self.find_index(Some(from)).zip(standby).expect("both nodes exist");

@@ -8,6 +8,7 @@ use crate::{
     checks::{Budgets, Checked, Releases, Runs, check_batches, check_preemptions, check_replacements},
     features::{Climate, compose::is_never_healthy},
     program::Program,
+    recording,
     rng::Rng,
     time::{Clock, MILLI, Micros, SECOND},
 };
@@ -190,7 +191,7 @@ impl QuickCluster {
 
     fn execute(&mut self, command: Command) -> Option<Reply> {
         let envelope = Envelope { at: self.time(), request: None, command, audit: None };
-        let (outcome, events) = Arc::make_mut(&mut self.state).execute(&envelope);
+        let (outcome, events) = recording::execute(Arc::make_mut(&mut self.state), &envelope);
         for event in &events {
             self.orchestrator.observe(&self.state, event);
             self.scheduler.observe(&self.state, event);
