@@ -1,12 +1,17 @@
 //! Checks that the present code understands the data that is new in feature level 9.
 //! `fixtures/level9/README.md` describes the files, and names the tests of the agent that read the others.
 
-use crate::fixtures::{open_backup, restore_state, start_cluster, unpack, unpack_repository};
+use crate::{
+    fixtures::{locate, open_backup, restore_state, start_cluster, unpack, unpack_repository},
+    stored_data::check_log,
+};
 use std::fs;
 use wharf_cluster::{
+    level::Level,
     model::{DataId, ServiceName},
     state::SnapshotItem,
 };
+use wharf_codec::backup::Backup;
 use wharf_proto::v1::{AdoptionPhase, AdoptionRecord};
 
 #[test]
@@ -25,6 +30,19 @@ fn the_state_keeps_its_points_stops_paths_deleted_volumes_and_adoptions() {
     }));
     assert_eq!(state.deleted_volumes().count(), 1);
     assert_eq!(Vec::from_iter(state.adoptions().map(|adoption| &adoption.project)), ["diary", "notes"]);
+}
+
+#[test]
+fn the_log_with_an_unfinished_restore_and_return_gives_its_state() {
+    let open = || Backup::open(fs::File::open(locate("level9/whole/backup")).unwrap()).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    unpack("level9/whole/c1.tar.gz", directory.path());
+    check_log(directory.path(), Level::NINTH, open());
+
+    let state = open().state().unwrap();
+    assert!(state.volume("draft_data").unwrap().backups.find_unfinished_restore().is_some());
+    let (_, point) = state.stack("blog").unwrap().find_last_point().unwrap();
+    assert!(point.is_in_progress() && point.restores.is_some(), "{point:?}");
 }
 
 #[test]

@@ -2,10 +2,14 @@
 //! log, an agent's database and a client's contexts.
 
 use crate::fixtures::{locate, open_backup, unpack};
-use std::{fs, path::PathBuf, process::Command};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+};
 use wharf_agent::store::Store;
 use wharf_cluster::{level::Level, model::TaskState, state::State};
-use wharf_codec::{decode_command, decode_snapshot, encode_command};
+use wharf_codec::{backup::Backup, decode_command, decode_snapshot, encode_command};
 use wharf_controller::raft::{LogItem, LogStore, OfflineLog, StoreError};
 use wharf_tests::{Cluster, Options, program_directory};
 
@@ -82,29 +86,29 @@ impl StoredData {
 #[test]
 fn the_logs_of_released_versions_give_the_same_state() {
     for data in RELEASED {
-        let mut backup = open_backup(data.level.0);
-        let directory = data.copy();
-        let store = LogStore::open(directory.path().join("raft.redb")).expect("open the log");
-        let log = OfflineLog::open(&store).expect("the log is complete");
-        let mut state = State::default();
-        let mut commands = 0;
-        log.read(|item| {
-            let LogItem::Command { index, bytes } = item else { panic!("the log starts with a snapshot") };
-            let envelope = decode_command(bytes, data.level).expect("decode a command of this level");
-            assert_eq!(encode_command(&envelope), bytes, "{:?} is encoded differently", envelope.command);
-            if index <= backup.header.index {
-                let _ = state.execute(&envelope);
-                commands += 1;
-            }
-            Ok::<(), StoreError>(())
-        })
-        .expect("read the log");
-        assert!(commands > 50, "the log has only {commands} commands");
-        assert!(
-            state == backup.state().expect("read the state in the backup"),
-            "the log gives another state"
-        );
+        check_log(data.copy().path(), data.level, open_backup(data.level.0));
     }
+}
+
+/// Checks that the controller's log in this directory leads to the state of the backup.
+pub fn check_log(directory: &Path, level: Level, mut backup: Backup<fs::File>) {
+    let store = LogStore::open(directory.join("raft.redb")).expect("open the log");
+    let log = OfflineLog::open(&store).expect("the log is complete");
+    let mut state = State::default();
+    let mut commands = 0;
+    log.read(|item| {
+        let LogItem::Command { index, bytes } = item else { panic!("the log starts with a snapshot") };
+        let envelope = decode_command(bytes, level).expect("decode a command of this level");
+        assert_eq!(encode_command(&envelope), bytes, "{:?} is encoded differently", envelope.command);
+        if index <= backup.header.index {
+            let _ = state.execute(&envelope);
+            commands += 1;
+        }
+        Ok::<(), StoreError>(())
+    })
+    .expect("read the log");
+    assert!(commands > 50, "the log has only {commands} commands");
+    assert!(state == backup.state().expect("read the state in the backup"), "the log gives another state");
 }
 
 #[test]
