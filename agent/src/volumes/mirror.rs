@@ -7,19 +7,15 @@
 //! * `blocks`: finds the changed parts of a file's content
 //! * `description`: reads a file's metadata, and computes the digest; `version`: its part that shows a write
 //! * `extras`: preserves the properties of files that a backup with restic loses
-//! * `staging`: copies for a backup only the files that `selection` chooses, and shows all in a `view`
 
 pub(super) mod blocks;
 pub(super) mod description;
 pub(crate) mod extras;
 pub(super) mod replica;
 pub(super) mod scanner;
-mod selection;
-mod staging;
 #[cfg(test)]
 mod tests;
 mod version;
-mod view;
 
 use std::fs::File;
 use std::io;
@@ -29,7 +25,6 @@ use wharf_proto::v1::FileUpdate;
 
 pub(crate) use replica::Replica;
 pub(crate) use scanner::{Round, Scanner};
-pub(crate) use staging::{Layout, Staging};
 pub(crate) use version::Version;
 
 /// Receiver of the changes of a directory.

@@ -105,12 +105,11 @@ pub(crate) struct Attempt {
     pub(crate) omission: Option<String>,
 }
 
-/// Earlier attempts of a job.
+/// Tags of the attempts of a job.
 #[derive(Default)]
 struct History {
-    /// True if the newest snapshot of the volume is one of this job.
-    has_attempt: bool,
-    /// Tag of the confirmed one.
+    /// The one that is neither confirmed nor deleted, and its volume.
+    open: Option<(String, String)>,
     confirmed: Option<String>,
 }
 
@@ -198,12 +197,12 @@ impl Restic {
         extras: &Extras,
         is_shared: bool,
     ) -> Result<Attempt> {
-        let is_repeated = std::mem::replace(&mut self.history.lock().has_attempt, true);
         // restic must not take the content of files from an attempt that nobody has checked.
-        let trusts_parent = is_repeated || (self.forget_attempts(volume).await.is_ok() && is_shared);
+        let trusts_parent = self.forget_attempts(volume).await.is_ok() && is_shared;
         let tag = attempts::create_tag();
         if is_shared {
             self.notes.add(volume, &tag).context("cannot note the backup on the node's disk")?;
+            self.history.lock().open = Some((volume.to_owned(), tag.clone()));
         }
         let time = jiff::Timestamp::from_millisecond(request.at.cast_signed())?;
         let host = format_host_name(&request.cluster);
@@ -252,6 +251,7 @@ impl Restic {
     pub(crate) async fn confirm(&self, volume: &str, attempt: &Attempt) -> Result<String> {
         let id = if attempt.is_listed { attempt.id.clone() } else { self.add_tag(volume, attempt).await? };
         self.notes.remove(volume, &attempt.tag)?;
+        self.history.lock().open = None;
         let replaced = self.history.lock().confirmed.replace(attempt.tag.clone());
         if let Some(replaced) = replaced {
             self.notes.add(volume, &replaced)?;
@@ -266,18 +266,16 @@ impl Restic {
         Ok(id)
     }
 
-    /// Keeps restores on all nodes from finding an attempt. One without the tag of its volume stays for now,
-    /// so that the next attempt need not read the same files again.
+    /// Deletes an attempt at once. `restic restore latest` would pick it, even without the tag of its volume.
     pub(crate) async fn reject(&self, attempt: &Attempt) -> Result<()> {
-        if !attempt.is_listed {
-            return Ok(());
-        }
         let id = attempt.id.as_str();
         let rejected = self.run_with_lock(&["forget", id], /* directory */ None, LOCK_WAIT).await;
-        rejected.map(drop).with_context(|| {
+        rejected.with_context(|| {
             let cause = attempt.omission.as_deref().unwrap_or("files have changed meanwhile");
             format!("{cause}; the repository has the incomplete backup {id}")
-        })
+        })?;
+        let open = self.history.lock().open.take();
+        Ok(open.map_or(Ok(()), |(volume, tag)| self.notes.remove(&volume, &tag))?)
     }
 
     /// Deletes backups, and frees their space. Returns a warning if only freeing the space has failed, and

@@ -6,14 +6,14 @@ mod ledger;
 mod wiki;
 
 use ledger::Entry;
-use std::{fs, os::unix::fs::FileExt, path::Path, time::Instant};
+use std::{fs, path::Path, time::Instant};
 use wharf_tests::{fill_disk, wait_until};
 use wiki::{BTRFS, EXT4, Layout, RETURN, Setup, Wiki, expect_parts};
 
 const ALL_ENTRIES: &[Entry] = &[Entry::Route, Entry::Port, Entry::Loopback];
 
 #[test]
-fn ext4_returns_with_little_space_and_shared_files() {
+fn ext4_returns_with_little_space_and_a_repository() {
     let wiki = Wiki::start(Setup {
         controllers: 1,
         formats: [EXT4, EXT4],
@@ -28,11 +28,13 @@ fn ext4_returns_with_little_space_and_shared_files() {
 
     // The disk is too small for copies of these files.
     wiki.run_script(
-        "cd /uploads; for file in film letter; do yes $file | head -c 70000000 >>$file; done; sync film",
+        "cd /uploads; for file in film letter song; do yes $file | head -c 80000000 >>$file; done; sync film",
     );
     let hash_uploads = || wiki.run_script("cd /uploads; md5sum *");
     let original = hash_uploads();
-    check_rewritten_file(&wiki);
+    let output = wiki.run_failing(&wiki.format_apply(2));
+    expect_parts(&output, &["MiB of disk space are missing", "wharf backup --repository"]);
+    wiki.expect(1, &[]);
     assert_eq!(hash_uploads(), original);
 
     let repository = wiki.cluster.path("repository");
@@ -53,32 +55,6 @@ fn with_full_disk(wiki: &Wiki, act: impl FnOnce()) {
     let filler = fill_disk(Path::new(&wiki.cluster.path("a1/volumes")));
     act();
     fs::remove_file(filler).expect("remove a file");
-}
-
-/// Without a repository, the point has the deleted letter, but not the film that was rewritten in place. A
-/// second attempt fails on the data that the first has left, and must not become the way back.
-fn check_rewritten_file(wiki: &Wiki) {
-    let output = wiki.run_failing(&wiki.format_apply(2));
-    expect_parts(&output, &["the cluster has no repository", r#"have changed since ("film")"#]);
-    assert_eq!(wiki.take_starts(), ["2 on 111"]);
-    wiki.run_failing(&wiki.format_apply(4));
-    expect_parts(
-        &wiki.run_failing(RETURN),
-        &[r#"have changed since ("film")"#, "put their earlier versions back"],
-    );
-
-    let film = wiki.cluster.path("a1/volumes/wiki_uploads/_data/film");
-    fs::File::options()
-        .write(true)
-        .open(film)
-        .and_then(|file| file.write_all_at(b"1", 0))
-        .expect("write the film");
-    wiki.cluster.run_line(RETURN);
-    // The failed versions go on crashing until the return stops them.
-    wiki.ledger.lock().starts.retain(|start| !["4 on 22-", "4 on 21-", "2 on 21-"].contains(&start.as_str()));
-    // The worker has written to the half-migrated data meanwhile, and the user has set that aside.
-    wiki.ledger.lock().rows.remove(&2);
-    wiki.expect_return(1);
 }
 
 #[test]

@@ -1,10 +1,12 @@
-//! A return brings back the files of each kind of data, and takes shared files from the point's backup.
+//! A return brings back the files of each kind of data, also from the point's backup and on a full disk.
 
 use std::fs;
 
 use wharf_tests::{Cluster, Options, import_busybox};
 
-/// The film is too large for a copy, so the point shares it.
+use crate::volume_limits::Disk;
+
+/// The film takes more than half of the room, so the point leaves it in a backup.
 const STACK: &str = r#"name: tv
 services:
   app:
@@ -20,8 +22,9 @@ secrets: {word: {file: ./word}}
 "#;
 
 #[test]
-fn shared_files_and_paths_of_the_node_return() {
-    let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
+fn saved_files_and_paths_of_the_node_return() {
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::with_real_disk() });
+    let _disk = Disk::mount_with_size(&cluster, "a1", "mkfs.ext4 -m 0", 250 << 20);
     let root = cluster.path("node");
     fs::create_dir_all(format!("{root}/path")).unwrap();
     fs::create_dir(format!("{root}/repository")).unwrap();
@@ -39,6 +42,8 @@ fn shared_files_and_paths_of_the_node_return() {
     run(r"cd /films; yes | head -c 70000000 >a.mp4; echo short >$(printf '[\377]*.mp4')");
     let old = hash_films();
     apply("2");
+    assert_eq!(cluster.run_line("volume backups tv_films -o name").lines().count(), 1);
+    assert_eq!(run("stat -c %h /films/a.mp4").trim(), "1");
     assert_eq!(read_titles().trim(), "1 2 1 2 1 2 1 2");
     run("cd /films; for film in *.mp4; do echo converted >>$film; done; chown -R 9 .");
     let converted = hash_films();
@@ -49,4 +54,52 @@ fn shared_files_and_paths_of_the_node_return() {
     cluster.run_line("rollout undo tv --with-data --yes");
     assert_eq!(read_titles().trim(), "1 2 2 1 2 2 1 2 2 1 2 2");
     assert_eq!(hash_films(), converted);
+}
+
+/// Version 2 damages the database, fills the disk, and crashes.
+const SHOP: &str = r#"name: shop
+services:
+  app:
+    image: IMAGE
+    init: true
+    restart: always
+    volumes: ['db:/db']
+    command: [sh, -c, 'grep -q 2 /etc/version || exec httpd -f -p 80;
+      echo damage 1<>/db/app.sqlite; cat /dev/zero >>/db/temporary; exit 1']
+    healthcheck: {test: 'netstat -ltn | grep -q :80', start_interval: 200ms, start_period: 20s}
+    deploy: {update_config: {monitor: 2s}, rollback_config: {monitor: 1s}}
+volumes: {db: }
+"#;
+
+#[test]
+fn an_update_starts_only_with_all_files_and_returns_on_a_full_disk() {
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::with_real_disk() });
+    let _disk = Disk::mount_with_size(&cluster, "a1", "mkfs.ext4 -m 0", 200 << 20);
+    let [first, second] = ["1", "2"].map(|tag| SHOP.replace("IMAGE", &import_busybox(&cluster, tag)));
+    let update = || {
+        let (_, output) = cluster.run_err(&["apply", "--yes", "-f", &cluster.write_file("2.yaml", &second)]);
+        Vec::from_iter(output.split_whitespace()).join(" ")
+    };
+    let run = |script: &str| cluster.run_ok(&["exec", "shop/app", "sh", "-ec", script]);
+    cluster.apply(&first);
+    run("yes orders | head -c 100000000 >/db/app.sqlite");
+    let container = run("hostname; cat /proc/1/stat | cut -d' ' -f22");
+
+    let output = update();
+    for part in [
+        "MiB of disk space are missing",
+        "--repository",
+        "x-wharf-restore-point: false",
+        "--no-restore-point",
+    ] {
+        assert!(output.contains(part), "{part:?} is missing in: {output}");
+    }
+    assert_eq!(run("hostname; cat /proc/1/stat | cut -d' ' -f22"), container, "nothing has stopped");
+
+    run("truncate -s 60000000 /db/app.sqlite");
+    let old = run("cd /db; md5sum *; stat -c %h *");
+    let output = update();
+    assert!(output.contains("is rolled back"), "{output}");
+    assert_eq!(run("cd /db; md5sum *; stat -c %h *"), old);
+    cluster.wait_for_exit("status", 1, &["given up"]);
 }

@@ -14,11 +14,12 @@ use wharf_tests::{Cluster, Options, Process, import_busybox, wait_for, wait_unti
 use crate::volume_limits::{Disk, run};
 
 /// Runs restic. A backup of the large volume waits before and after that while the file of this name exists.
-/// The file `calls` gets each command.
+/// So does a check. The file `calls` gets each command.
 const RESTIC: &str = r#"#!/bin/sh
 echo "$1" >>$RESTIC_REPOSITORY/calls
-[ "$1" = backup ] && [ -d _data/films ] || exec /usr/bin/restic "$@"
 wait_for() { [ -e $1 ] || return 0; touch $1.reached; while [ -e $1 ]; do sleep 0.05; done; rm $1.reached; }
+[ "$1" != check ] || wait_for $RESTIC_REPOSITORY/check
+[ "$1" = backup ] && [ -d _data/films ] || exec /usr/bin/restic "$@"
 wait_for $RESTIC_REPOSITORY/before
 /usr/bin/restic "$@" >$RESTIC_REPOSITORY/output
 code=$?
@@ -39,8 +40,12 @@ struct Shop {
 impl Shop {
     /// Starts a backup of both volumes, and returns it when restic has reached `gate`.
     fn start_backup(&self, gate: &str) -> Process {
+        self.start_job(&["volume", "backup", "--stack", "shop"], gate)
+    }
+
+    fn start_job(&self, args: &[&str], gate: &str) -> Process {
         fs::write(self.repository.join(gate), "").expect("write a file");
-        let command = self.cluster.client_command(&["volume", "backup", "--stack", "shop"]);
+        let command = self.cluster.client_command(args);
         let log = self.cluster.path(&format!("backup-{}.log", fastrand::u64(..)));
         let backup = Process::spawn(command, Path::new(&log));
         self.wait_for_gate(gate, &backup);
@@ -72,6 +77,13 @@ impl Shop {
     /// Returns a file of the latest backup of a volume.
     fn read_saved(&self, volume: &str, path: &str) -> String {
         self.run_restic(&["dump", "--tag", volume, "latest", &format!("/_data/{path}")])
+    }
+
+    /// Counts the snapshots that are no backups, but that `restic restore latest` could pick.
+    fn count_attempts(&self) -> usize {
+        let all: Vec<Value> =
+            serde_json::from_str(&self.run_restic(&["snapshots", "--json"])).expect("it is JSON");
+        all.iter().filter(|snapshot| !snapshot["tags"].to_string().contains("shop_")).count()
     }
 
     fn count_snapshots(&self) -> usize {
@@ -135,6 +147,8 @@ secrets: {{word: {{external: true}}}}
     check_changed_names(&shop);
     check_hidden_writes(&shop);
     check_calls(&shop);
+    check_discarded_attempts(&shop);
+    check_interrupted_check(&mut shop);
     check_killed_agent(&mut shop);
     check_lack_of_space(&shop);
     drop(disk);
@@ -204,6 +218,48 @@ fn check_calls(shop: &Shop) {
     assert_eq!(fs::read_to_string(&calls).expect("restic has run"), "backup\ntag\n");
     let listed = shop.cluster.run_line("volume backups shop_large -o name");
     assert!(listed.lines().any(|id| created.contains(id)), "{created} is not among {listed}");
+}
+
+/// Neither a disturbed attempt nor a cancelled one stays in the repository.
+fn check_discarded_attempts(shop: &Shop) {
+    let pass = |gate: &str, next: &str, backup: &Process| {
+        fs::write(shop.repository.join(next), "").expect("write a file");
+        fs::remove_file(shop.repository.join(gate)).expect("remove a file");
+        shop.wait_for_gate(next, backup);
+    };
+    let mut backup = shop.start_backup("before");
+    create_old(&shop.large.join("log/old"), b"other");
+    pass("before", "after", &backup);
+    assert_eq!(shop.count_attempts(), 1);
+    pass("after", "before", &backup);
+    assert_eq!(shop.count_attempts(), 0);
+    pass("before", "after", &backup);
+    assert_eq!(shop.count_attempts(), 1);
+    let jobs = shop.cluster.run_line("volume jobs");
+    let id = jobs.lines().find(|line| line.contains("shop_large")).and_then(|line| line.split(' ').next());
+    shop.cluster.run_line(&format!("volume cancel {}", id.expect("the job is listed")));
+    assert_ne!(wait_for("the backup fails", 60, || backup.exit_code()), 0);
+    wait_until("the attempt is deleted", 60, || shop.count_attempts(), |count| *count == 0);
+    open_gate(shop, "after");
+}
+
+/// Opens a gate whose restic was killed.
+fn open_gate(shop: &Shop, gate: &str) {
+    fs::remove_file(shop.repository.join(gate)).expect("remove a file");
+    // The script removes this itself if it has survived.
+    let _ = fs::remove_file(shop.repository.join(format!("{gate}.reached")));
+}
+
+/// A check whose agent restarts says nothing about the repository.
+fn check_interrupted_check(shop: &mut Shop) {
+    let mut check = shop.start_job(&["volume", "check", "shop_large"], "check");
+    shop.cluster.kill_agent(0);
+    assert_ne!(wait_for("the check ends", 60, || check.exit_code()), 0);
+    open_gate(shop, "check");
+    shop.cluster.start_agent(0);
+    let is_served = || shop.cluster.run(&["volume", "backups", "shop_large"]).status.success();
+    wait_until("the agent is back", 60, is_served, |is_served| *is_served);
+    assert!(!shop.cluster.events().iter().any(|event| event.action == "repository check failed"));
 }
 
 /// An attempt that nobody has checked is no backup.

@@ -62,11 +62,6 @@ impl Replica {
 
     /// Completes the copy after the last round, and compares it with the digest of the original. Blocks.
     pub(crate) fn finish(mut self, expected: &[u8]) -> io::Result<()> {
-        self.verify(expected)
-    }
-
-    /// Like [`Replica::finish`], for a copy that may get more rounds.
-    pub(super) fn verify(&mut self, expected: &[u8]) -> io::Result<()> {
         self.open_file = None;
         self.set_directory_times()?;
         let mut digest = TreeDigest::default();

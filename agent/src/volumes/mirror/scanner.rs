@@ -24,7 +24,7 @@ use wharf_proto::v1::{FileAttributes, FileBlock, FileType, FileUpdate, NoArgumen
 
 use super::UpdateSink;
 use super::blocks::{BlockHashes, BlockReader, choose_block_size, hash_block};
-use super::description::{Description, TreeDigest, describe_selected};
+use super::description::{Description, TreeDigest, describe_tree};
 
 /// Minimum age of a file's ctime before the ctime is trusted to reveal further changes. The kernel sets it
 /// when a write begins, so a more recent write may still be in progress. The value is the kernel's timeout
@@ -95,21 +95,11 @@ impl Scanner {
     /// This function blocks. After an error, the scanner no longer knows the content of the copy, so both
     /// must be discarded.
     pub(crate) fn scan(&mut self, sink: &mut dyn UpdateSink, is_last: bool) -> io::Result<Round> {
-        self.scan_selected(sink, is_last, &mut |_, _| Ok(true))
-    }
-
-    /// Like [`Scanner::scan`], as if the directory had only the files that `select` accepts.
-    pub(super) fn scan_selected(
-        &mut self,
-        sink: &mut dyn UpdateSink,
-        is_last: bool,
-        select: &mut dyn FnMut(&FileHandle, &[u8]) -> io::Result<bool>,
-    ) -> io::Result<Round> {
         let mut previous = std::mem::take(&mut self.entries);
         let mut entries = HashMap::with_capacity(previous.len());
         let mut round = ScanRound { scanner: self, sink, bytes: 0, new_linked_files: HashSet::new() };
         let mut digest = TreeDigest::default();
-        describe_selected(&self.root, /* is_known */ None, select, &mut |handle, file| {
+        describe_tree(&self.root, &mut |handle, file| {
             let entry = round.update_file(handle, &file, previous.remove(&file.path))?;
             if is_last {
                 digest.add(&file, &entry.blocks);

@@ -73,7 +73,7 @@ pub(super) fn open_intact(
     let is_intact = if content.is_link {
         known.has_content(&file, content, cancelled)?
     } else {
-        file.metadata().len() == content.size
+        file.metadata().is_file() && file.metadata().len() == content.size
     };
     Ok(is_intact.then_some(file))
 }

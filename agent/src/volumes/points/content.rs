@@ -13,9 +13,10 @@ use tonic::codegen::Bytes;
 use wharf_image::rootfs::file_copy::FileHandle;
 
 use super::manifest::{Content, Entry, Header, Manifest};
-use super::store::{HASHES_FILE, Store};
+use super::store::{HASHES_FILE, Pool, Store};
 use crate::volumes::mirror::Version;
 use crate::volumes::mirror::blocks::{BlockHashes, BlockReader, hash_block};
+use crate::volumes::mirror::replica::clone_file;
 use crate::volumes::mirror::scanner::{QUIET_TIME, has_exact_times, will_show_changes};
 
 /// Size of the blocks of a hash. Stored hashes depend on it.
@@ -50,14 +51,26 @@ pub(super) fn is_idle(file: &File) -> bool {
     }
 }
 
+fn is_within(nanoseconds: i64, span: Duration) -> bool {
+    let time = UNIX_EPOCH + Duration::from_nanos(nanoseconds.max(0).unsigned_abs());
+    !SystemTime::now().duration_since(time).is_ok_and(|age| age >= span)
+}
+
 pub(super) fn has_changed_within(metadata: &Metadata, span: Duration) -> bool {
-    let changed = UNIX_EPOCH + Duration::from_nanos(Version::of(metadata).changed.unsigned_abs());
-    !SystemTime::now().duration_since(changed).is_ok_and(|age| age >= span)
+    is_within(Version::of(metadata).changed, span)
+}
+
+/// Returns whether a file was written lately. A write sets both times, unlike a new link or owner.
+pub(super) fn is_recent(metadata: &Metadata) -> bool {
+    has_changed_within(metadata, QUIET_TIME) && is_within(Version::of(metadata).modified, QUIET_TIME)
 }
 
 /// Returns whether no write to a file is in progress, and the next one changes its version.
 pub(super) fn is_settled(file: &File, metadata: &Metadata) -> bool {
-    (!has_changed_within(metadata, TICK) && is_idle(file)) || will_show_changes(file, metadata, QUIET_TIME)
+    // ext4 with small inodes stores only whole seconds.
+    let tick = if metadata.ctime_nsec() == 0 { Duration::from_secs(2) } else { TICK };
+    !has_changed_within(metadata, tick)
+        && (is_idle(file) || (!is_recent(metadata) && will_show_changes(file, metadata, tick)))
 }
 
 /// Returns the version of a file, if any later write is certain to change it.
@@ -110,16 +123,36 @@ pub(super) fn hash_file(reader: &BlockReader<'_>) -> io::Result<Bytes> {
     Ok(hash.finish())
 }
 
-/// Makes `copy` equal to the file of `reader`. `blocks` describes the copy, before and afterwards. Returns
-/// the hash of the copy, and the number of written bytes.
+/// Gives the store a reflink or a copy of a regular file.
+pub(super) fn copy_file(
+    pool: &mut Pool,
+    handle: &FileHandle,
+    can_clone: bool,
+    cancelled: &CancellationToken,
+) -> io::Result<Content> {
+    let (original, (file, copy)) = (File::open(handle.path())?, pool.create()?);
+    let content = Content { file, is_copy: true, ..describe_content(handle.metadata()) };
+    if can_clone && clone_file(&original, &copy)? {
+        return Ok(Content { size: copy.metadata()?.len(), ..content });
+    }
+    let (hash, _) =
+        update_copy(&read_blocks(&original, content.size, cancelled), &copy, &mut BlockHashes::new())?;
+    Ok(Content { hash, ..content })
+}
+
+/// Makes `copy`, which must not be longer, equal to the file of `reader`. `blocks` describes the copy,
+/// before and afterwards. Returns the hash of the copy, and the number of written bytes.
 pub(super) fn update_copy(
     reader: &BlockReader<'_>,
     copy: &File,
     blocks: &mut BlockHashes,
 ) -> io::Result<(Bytes, u64)> {
-    copy.set_len(reader.size)?;
     blocks.split_off(&reader.size);
     let offsets = reader.list_blocks()?;
+    // Writing the last block sets the size, unless the file ends with a hole.
+    if offsets.last().is_none_or(|last| last + BLOCK_SIZE < reader.size) {
+        copy.set_len(reader.size)?;
+    }
     let holes =
         Vec::from_iter(blocks.keys().copied().filter(|offset| offsets.binary_search(offset).is_err()));
     for offset in holes {
@@ -145,8 +178,6 @@ pub(super) fn update_copy(
 #[derive(Default)]
 pub(super) struct Known {
     hashes: HashMap<Version, Bytes>,
-    /// Copies that no program can change, by the version of their original.
-    copies: HashMap<Version, Content>,
     /// Hashes that this value has computed or used.
     recent: HashMap<Version, Bytes>,
 }
@@ -159,13 +190,9 @@ impl Known {
             let Ok(manifest) = Manifest::read(&path) else { continue };
             for content in manifest.contents() {
                 let Some(version) = content.original else { continue };
-                // The copy of the hash lets the memory of the manifest go.
-                let hash = Bytes::copy_from_slice(&content.hash);
-                if content.is_copy && !content.is_link && content.file != 0 {
-                    known.copies.insert(version, Content { hash: hash.clone(), ..content.clone() });
-                }
-                if !hash.is_empty() {
-                    known.hashes.insert(version, hash);
+                if !content.hash.is_empty() {
+                    // The copy of the hash lets the memory of the manifest go.
+                    known.hashes.insert(version, Bytes::copy_from_slice(&content.hash));
                 }
             }
         }
@@ -184,10 +211,6 @@ impl Known {
 
     pub(super) fn find_hash(&self, version: Version) -> Option<&Bytes> {
         self.hashes.get(&version)
-    }
-
-    pub(super) fn find_copy(&self, version: Version) -> Option<&Content> {
-        self.copies.get(&version)
     }
 
     /// Returns the hash of a regular file, and reads the file only if necessary.

@@ -30,16 +30,6 @@ const GIVEN_UP_FILE: &str = ".given-up";
 /// Number of lines in that file.
 const MAX_GIVEN_UP: usize = 5;
 
-/// Returns the space that the returns of all needed points would take.
-pub(super) fn count_promised_bytes(volumes: &Path) -> io::Result<u64> {
-    let mut bytes = 0;
-    for store in Store::list_all(volumes)? {
-        let needed = store.list_headers()?.into_iter().filter(|header| store.is_needed(&header.summary.name));
-        bytes += needed.map(|header| header.return_bytes).sum::<u64>();
-    }
-    Ok(bytes)
-}
-
 /// Snapshot of the data from before a restore.
 struct RestoreSnapshot {
     volume: String,
@@ -89,8 +79,11 @@ pub(crate) fn expire(volumes: &Path, now: SystemTime) -> io::Result<bool> {
     }
     for store in Store::list_all(volumes)? {
         let clean = || -> io::Result<()> {
-            for point in store.list()?.iter().filter(|point| is_older(point.created, MAX_POINT_AGE, now)) {
-                store.give_up(&point.name)?;
+            for point in store.list()? {
+                if is_older(point.created, MAX_POINT_AGE, now) {
+                    store.give_up(&point.name)?;
+                }
+                store.drop_stale_mark(&point.name)?;
             }
             store.delete_unused_files()
         };
@@ -134,11 +127,13 @@ pub(crate) fn list_expendable(volumes: &Path, now: SystemTime) -> io::Result<Vec
     Ok(all.into_iter().map(|(_, data)| data).collect())
 }
 
-/// Returns the space that a point frees after the older ones have gone. That includes the shared files that
-/// programs have deleted.
+/// Returns the space that a point frees after the older ones have gone.
 fn measure_point(store: &Store, name: &str) -> io::Result<u64> {
     let point = store.read(name)?;
     let mut files: HashSet<u64> = point.contents().map(|content| content.file).collect();
+    for number in store.list_held() {
+        files.remove(&number);
+    }
     for other in store.list()?.iter().filter(|other| other.name != name) {
         if other.created > point.header.summary.created || store.is_needed(&other.name) {
             for content in store.read(&other.name)?.contents() {
@@ -156,7 +151,7 @@ fn read_given_up(volumes: &Path) -> Option<String> {
     if age < DAY { fs::read_to_string(path).ok() } else { None }
 }
 
-fn note_given_up(volumes: &Path, what: &str) {
+pub(super) fn note_given_up(volumes: &Path, what: &str) {
     tracing::warn!("the disk of the volumes is nearly full, so the {what} was given up");
     let earlier = read_given_up(volumes).unwrap_or_default();
     let others = earlier.lines().filter(|line| *line != what);

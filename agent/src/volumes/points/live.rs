@@ -1,10 +1,11 @@
 //! The directory or single file of which points are taken. Containers control its content, so no symbolic
 //! link in it is followed.
 
+use std::cell::RefCell;
 use std::ffi::OsStr;
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::io;
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
@@ -14,6 +15,7 @@ use tonic::codegen::Bytes;
 use wharf_files::if_exists;
 use wharf_image::rootfs::file_copy::FileHandle;
 
+use super::PointError;
 use super::manifest::Entry;
 use crate::volumes::mirror::description::{Description, IsKnown, describe_selected};
 
@@ -26,8 +28,8 @@ pub(crate) struct Live {
     pub(crate) location: String,
     /// True if the store can have reflinks of the files.
     pub(crate) can_clone: bool,
-    /// True if the store can and may have hard links to the files.
-    pub(crate) can_link: bool,
+    /// True if files can be renamed between the data and the store.
+    pub(crate) can_move: bool,
     pub(super) cancelled: CancellationToken,
 }
 
@@ -42,12 +44,12 @@ impl Live {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let directory = File::from(openat2(CWD, directory, flags, Mode::empty(), ResolveFlags::NO_SYMLINKS)?);
         let mut live =
-            Live { directory, only, location: String::new(), can_clone: false, can_link: false, cancelled };
+            Live { directory, only, location: String::new(), can_clone: false, can_move: false, cancelled };
         let find_mount = |path: &Path| {
             let found = statx(CWD, path, AtFlags::empty(), StatxFlags::MNT_ID).ok()?;
             Some((found.stx_mnt_id, found.stx_dev_major, found.stx_dev_minor))
         };
-        live.can_link = find_mount(&live.root()) == find_mount(volumes);
+        live.can_move = find_mount(&live.root()) == find_mount(volumes);
         Ok(live)
     }
 
@@ -72,6 +74,21 @@ impl Live {
         self.walk_except(None, visit)
     }
 
+    /// Calls `visit` for each regular file, with the first of its paths. That costs one `statx` for each.
+    pub(super) fn list_files(&self, visit: &mut dyn FnMut(&Metadata, &[u8])) -> io::Result<()> {
+        let visit = RefCell::new(visit);
+        let mut is_known = |file: &Metadata, path: &[u8]| {
+            (visit.borrow_mut())(file, path);
+            true
+        };
+        self.walk_except(Some(&mut is_known), &mut |handle, entry, has_content| {
+            if has_content {
+                (visit.borrow_mut())(handle.metadata(), &entry.path);
+            }
+            Ok(())
+        })
+    }
+
     /// Like [`Live::walk`], without the regular files that `is_known` accepts.
     pub(super) fn walk_except(
         &self,
@@ -87,16 +104,31 @@ impl Live {
                 Some(_) => {}
             }
         }
+        // The walk turns errors into texts.
+        let mut typed = None;
         let mut convert = |handle: &FileHandle, file: Description| -> io::Result<()> {
             if self.cancelled.is_cancelled() {
                 return Err(io::Error::other("the job was cancelled"));
             }
             let path = self.only.clone().unwrap_or(file.path);
             let entry = Entry { path, file_type: file.file_type, attributes: file.attributes, content: None };
-            visit(handle, entry, file.size.is_some())
+            match visit(handle, entry, file.size.is_some()) {
+                Err(error) if PointError::find(&error).is_some() => Err(typed.insert(error).kind().into()),
+                result => result,
+            }
         };
-        describe_selected(&start, is_known, &mut |_, _| Ok(true), &mut convert)
+        let walked = describe_selected(&start, is_known, &mut |_, _| Ok(true), &mut convert);
+        typed.map_or(walked, Err)
     }
+}
+
+/// Opens the directory around `path` below a directory, and returns it with the name of the file. Follows no
+/// symbolic link.
+pub(super) fn open_parent<'a>(directory: &File, path: &'a Path) -> io::Result<(OwnedFd, &'a OsStr)> {
+    let (parent, name) = path.parent().zip(path.file_name()).ok_or(io::ErrorKind::InvalidInput)?;
+    let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
+    let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
+    Ok((openat2(directory, Path::new(".").join(parent), flags, Mode::empty(), resolve)?, name))
 }
 
 /// Opens the regular file at `path` below a directory. Returns `None` if there is none, or only behind a

@@ -22,15 +22,19 @@ pub(super) struct Header {
     /// See `Live::location`.
     #[prost(string, tag = "2")]
     pub(super) location: String,
-    /// Disk space that is kept free for the return while the point is needed.
-    #[prost(uint64, tag = "3")]
-    pub(super) return_bytes: u64,
+    // Feature level 9 has used the number 3.
     /// Name of the point for whose return this data was set aside; otherwise empty.
     #[prost(string, tag = "4")]
     pub(super) set_aside_for: String,
     /// Number of entries. A file that lacks some must not pass for a point with fewer files.
     #[prost(uint64, tag = "5")]
     pub(super) entries: u64,
+    /// True if each content [is kept](Content::is_kept). Feature level 9 has not stored this.
+    #[prost(bool, tag = "20")]
+    pub(super) is_complete: bool,
+    /// Start of the draft's last round, in milliseconds since the Unix epoch; 0 if it is unknown.
+    #[prost(uint64, tag = "21")]
+    pub(super) examined: u64,
 }
 
 /// File of any type. A directory precedes its files.
@@ -63,14 +67,35 @@ pub(super) struct Content {
     /// Number of the file in the store; 0 if it has none.
     #[prost(uint64, tag = "5")]
     pub(super) file: u64,
-    /// True if that file is a hard link, so that programs may have written to it.
+    /// True if that file is a hard link of feature level 9, so that programs may have written to it.
     #[prost(bool, tag = "6")]
     pub(super) is_link: bool,
-    /// True if the point does not share the content, and a return copies it.
+    /// True if the content takes space on the node.
     #[prost(bool, tag = "7")]
     pub(super) is_copy: bool,
+    /// Path at which the point's backup is certain to have a file with this hash; otherwise empty.
+    #[prost(bytes = "bytes", tag = "8")]
+    pub(super) backup_path: Bytes,
 }
 
+impl Content {
+    /// Returns whether no change of the live data can destroy the content.
+    pub(super) fn is_kept(&self) -> bool {
+        self.size == 0 || (self.file != 0 && !self.is_link) || !self.backup_path.is_empty()
+    }
+
+    pub(super) fn is_sparse(&self) -> bool {
+        self.bytes < self.size
+    }
+}
+
+impl Header {
+    pub(super) fn summarize(self) -> StoredPoint {
+        StoredPoint { is_incomplete: !self.is_complete && self.summary.shared_bytes > 0, ..self.summary }
+    }
+}
+
+#[derive(PartialEq)]
 pub(super) struct Manifest {
     pub(super) header: Header,
     pub(super) entries: Vec<Entry>,
@@ -85,6 +110,8 @@ impl Manifest {
             manifest.contents().filter(|content| !content.is_copy).map(|content| content.bytes).sum();
         manifest.header.summary.bytes = bytes;
         manifest.header.summary.shared_bytes = shared;
+        let is_complete = manifest.contents().all(Content::is_kept);
+        manifest.header.is_complete = is_complete;
         manifest.header.entries = manifest.entries.len() as u64;
         manifest
     }

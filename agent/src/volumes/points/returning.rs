@@ -1,7 +1,11 @@
 //! The steps with which data returns to a point. Each one is idempotent, also after a kill.
 //!
-//! A return first *sets the present data aside* as a point of its own. The files that go are hard-linked, so
-//! that needs no space. It then rewrites the files that differ. Its undo is a rewrite with that other point.
+//! A return first *sets the present data aside* as a point of its own. It then rewrites the files that
+//! differ. Its undo is a rewrite with that other point.
+//!
+//! A failed migration may have filled the disk, so a return can do without space. A file that goes gets only a
+//! *vacancy* in the store: a number without a file. The rewrite moves the file there. On a full disk, it also
+//! moves the copies of the point into the data. That leaves vacancies, which the undo fills in the same way.
 
 use std::collections::{HashMap, HashSet};
 use std::fs::{self, File};
@@ -17,34 +21,33 @@ use wharf_proto::v1::StoredPoint;
 use wharf_units::text::quote_word;
 
 use super::PointError;
-use super::choice::Databases;
 use super::comparison::{Found, compare, list_needed, open_intact};
 use super::content::{
-    Known, TICK, count_bytes, describe_content, find_reliable_version, read_blocks, update_copy,
+    Known, copy_file, count_bytes, describe_content, find_reliable_version, is_idle, read_blocks, update_copy,
 };
 use super::draft::create_header;
 use super::live::{Live, open_below, to_path};
 use super::manifest::{Content, Entry, Manifest};
 use super::rewrite::{Rewrite, Source};
 use super::store::{Pool, REPLACED_FILE, REWRITING_FILE, Store};
-use crate::volumes::mirror::Version;
 use crate::volumes::mirror::blocks::BlockHashes;
 use crate::volumes::mirror::extras::make_holes;
-use crate::volumes::mirror::replica::clone_file;
-use crate::volumes::room::{make_room, measure_disk};
+use crate::volumes::room::{check_free_space, make_room, measure_disk};
 
 /// Number of files that an error names.
 const MAX_NAMED_FILES: usize = 5;
 /// Space that a return leaves free. It may use the rest of the reserve, because it ends an outage.
-const MARGIN: u64 = 16 << 20;
+const MARGIN: u64 = 4 << 20;
 
 /// Held while files are written, because the directory of one volume can lie within that of another.
 static REWRITING: Mutex<()> = Mutex::new(());
 
-/// Shared files of a point that have changed or are gone.
+/// Files of a point that neither the store nor the live data has.
 #[derive(Default)]
 pub(crate) struct Lack {
     pub(crate) paths: Vec<Bytes>,
+    /// The paths that their contents have in the backup.
+    pub(crate) saved_paths: Vec<Bytes>,
     /// Their size, with holes.
     pub(crate) bytes: u64,
     /// Id of the point's backup; may be empty.
@@ -58,6 +61,7 @@ impl Lack {
 
     fn add(&mut self, entry: &Entry, content: &Content) {
         self.paths.push(entry.path.clone());
+        self.saved_paths.push(locate_saved(&entry.path, content).clone());
         self.bytes = self.bytes.saturating_add(content.size);
     }
 
@@ -105,6 +109,24 @@ impl Lack {
     }
 }
 
+/// Returns the path at which the point's backup has a content. Feature level 9 has only hoped for it.
+fn locate_saved<'a>(path: &'a Bytes, content: &'a Content) -> &'a Bytes {
+    if content.backup_path.is_empty() { path } else { &content.backup_path }
+}
+
+/// Fails unless a disk can take `bytes` more, once the `reserved` bytes are free.
+fn check_room(directory: &Path, bytes: u64, reserved: u64) -> io::Result<()> {
+    let free = measure_disk(directory)?.0.saturating_add(reserved);
+    if bytes == 0 || bytes.saturating_add(MARGIN) <= free {
+        return Ok(());
+    }
+    Err(io::Error::other(format!(
+        "the return needs {} MiB of disk space, and {} MiB are free: free some space",
+        bytes.saturating_add(MARGIN) >> 20,
+        free >> 20
+    )))
+}
+
 /// Return of some data to the point `point`.
 pub(crate) struct Return<'a> {
     pub(crate) store: &'a Store,
@@ -120,84 +142,91 @@ impl Return<'_> {
         store.claim(self.point)?;
         let point = store.read(self.point)?;
         let mut known = Known::load(store)?;
+        let present = store.list_numbers()?;
+        let stored = point.contents().filter(|content| !content.is_link && present.contains(&content.file));
+        let stored: HashSet<&Bytes> = stored.map(|content| &content.hash).collect();
         let mut going_hashes = HashSet::new();
-        let mut going_bytes = 0;
+        // Going files that are copied into the store, and those that leave their space to others.
+        let (mut copied_bytes, mut freed_bytes) = (0, 0);
         let staying = compare(live, &point, &mut known, &mut |found, known| {
             // The hash is needed to set the file aside, and may show that it was only renamed.
             if found.has_content && !found.stays && !live.can_clone {
-                going_hashes.insert(known.hash(found.handle, &live.cancelled)?);
-                going_bytes += count_bytes(found.handle.metadata());
+                let hash = known.hash(found.handle, &live.cancelled)?;
+                let bytes = count_bytes(found.handle.metadata());
+                if stored.contains(&hash) {
+                    freed_bytes += bytes;
+                } else if !live.can_move {
+                    (copied_bytes, freed_bytes) = (copied_bytes + bytes, freed_bytes + bytes);
+                }
+                going_hashes.insert(hash);
             }
             Ok(())
         })?;
         let mut lack = Lack::of(&point);
+        let mut unmovable = store.list_pinned(self.point)?;
         let mut written_bytes = 0;
         for (entry, content) in list_needed(&point, &staying) {
             let is_intact = open_intact(store, content, &mut known, &live.cancelled)?.is_some();
-            if !is_intact && !going_hashes.contains(&content.hash) {
+            let was_renamed = going_hashes.contains(&content.hash);
+            if !is_intact && !was_renamed {
                 lack.add(entry, content);
             }
-            let is_linked = is_intact && content.is_link && !content.is_copy && live.can_link;
-            if !is_linked {
+            // The data that is set aside needs a renamed file, too.
+            let is_moved =
+                !content.backup_path.is_empty() || (!was_renamed && unmovable.insert(content.file));
+            if !(live.can_move && is_moved) {
                 written_bytes += content.bytes;
             }
         }
         if lack.paths.is_empty() && !live.can_clone {
-            self.find_room(going_bytes, written_bytes)?;
+            let grown_bytes = written_bytes.saturating_sub(freed_bytes);
+            if live.directory().metadata()?.dev() == store.volumes.metadata()?.dev() {
+                self.make_room(copied_bytes.max((copied_bytes + written_bytes).saturating_sub(freed_bytes)))?;
+            } else {
+                check_room(&live.root(), grown_bytes, /* reserved */ 0)?;
+                self.make_room(copied_bytes)?;
+            }
         }
-        known.save(store)?;
+        // On a full disk, the next step computes the hashes again.
+        let _ = known.save(store);
         Ok(lack)
     }
 
-    fn find_room(&self, going_bytes: u64, written_bytes: u64) -> io::Result<()> {
-        let (volumes, live) = (&self.store.volumes, self.live);
-        let check = |directory: &Path, bytes: u64| {
-            let (free, _) = measure_disk(directory)?;
-            if bytes == 0 || bytes.saturating_add(MARGIN) <= free {
-                return Ok(());
-            }
-            Err(io::Error::other(format!(
-                "the return needs {} MiB of disk space, and {} MiB are free: free some space",
-                bytes.saturating_add(MARGIN) >> 20,
-                free >> 20
-            )))
-        };
-        // Without links, the files that go are copied, and then leave their space to the returning ones.
-        let bytes = if live.can_link {
-            written_bytes
-        } else if live.directory().metadata()?.dev() == volumes.metadata()?.dev() {
-            going_bytes.max(written_bytes)
-        } else {
-            check(&live.root(), written_bytes.saturating_sub(going_bytes))?;
-            going_bytes
-        };
-        make_room(volumes, bytes).or_else(|_| check(volumes, bytes))
+    /// Makes room on the disk of the store.
+    pub(crate) fn make_room(&self, bytes: u64) -> io::Result<()> {
+        let volumes = &self.store.volumes;
+        make_room(volumes, bytes)
+            .or_else(|_| check_room(volumes, bytes, self.store.measure_reserve(self.point)))
     }
 
-    /// Adds the `lacking` files to the point, if they have the right content below `prefix` in `directory`.
-    /// That is on the disk of the store, and has untrusted files from a backup.
-    pub(crate) fn supply(&self, lacking: &[Bytes], directory: &Path, prefix: &Path) -> io::Result<()> {
+    /// Adds the lacking files to the point, if they have the right content below `prefix` in `directory`. That
+    /// is on the disk of the store, and has untrusted files from a backup.
+    pub(crate) fn supply(&self, lack: &Lack, directory: &Path, prefix: &Path) -> io::Result<()> {
         let Return { store, live, .. } = *self;
         let _returning = store.locks.returning.lock();
-        let mut point = store.read(self.point)?;
+        let Manifest { header, mut entries } = store.read(self.point)?;
         let mut pool = Pool::open(store)?;
         let directory = File::open(directory)?;
-        let lacking: HashSet<&Bytes> = lacking.iter().collect();
-        for Entry { path, content, .. } in &mut point.entries {
-            if let Some(content) = content
-                && lacking.contains(&*path)
-                && let Some(handle) = open_below(&directory, &prefix.join(to_path(path)))
+        let lacking: HashSet<&Bytes> = lack.paths.iter().collect();
+        let mut supplied: HashMap<Bytes, u64> = HashMap::new();
+        for Entry { path, content, .. } in &mut entries {
+            let Some(content) = content.as_mut().filter(|_| lacking.contains(&*path)) else { continue };
+            let backup_path = locate_saved(path, content).clone();
+            let saved = prefix.join(to_path(&backup_path));
+            if let Some(handle) = open_below(&directory, &saved)
                 && Known::default().has_content(&handle, content, &live.cancelled)?
-                && let Some(number) = pool.link(&handle)
             {
-                if content.bytes < content.size {
+                if content.is_sparse() {
                     let file = File::options().read(true).write(true).open(handle.path())?;
                     make_holes(&read_blocks(&file, content.size, &live.cancelled))?;
                 }
-                *content = Content { file: number, is_link: true, original: None, ..content.clone() };
+                supplied.insert(backup_path.clone(), pool.take(&directory, &saved)?);
+            }
+            if let Some(file) = supplied.get(&backup_path).copied() {
+                *content = Content { file, is_link: false, is_copy: true, backup_path, ..content.clone() };
             }
         }
-        store.write(&point)
+        store.write(&Manifest::new(header, entries))
     }
 
     /// Returns the point `previous`, if this return has set the data aside already.
@@ -214,7 +243,10 @@ impl Return<'_> {
         let _returning = self.store.locks.returning.lock();
         match self.find_previous(previous)? {
             Some(summary) => Ok(summary),
-            None => self.keep_present_data(previous),
+            None => {
+                self.store.reserve(self.point, /* bytes */ 0)?;
+                self.keep_present_data(previous)
+            }
         }
     }
 
@@ -232,14 +264,14 @@ impl Return<'_> {
     fn keep_present_data(&self, previous: &str) -> io::Result<StoredPoint> {
         let Return { store, live, .. } = *self;
         let point = store.read(self.point)?;
-        let databases = Databases::find(point.entries.iter().map(|entry| &entry.path[..]));
+        let by_hash = point.contents().map(|content| ((&content.hash, content.is_sparse()), content));
+        let by_hash: HashMap<(&Bytes, bool), &Content> = by_hash.collect();
         let mut pool = Pool::open(store)?;
         let mut entries = Vec::new();
-        compare(live, &point, &mut Known::load(store)?, &mut |found, known| {
-            let content = found
-                .has_content
-                .then(|| self.keep_file(&found, &databases, &mut pool, known))
-                .transpose()?;
+        let mut known = Known::load(store)?;
+        compare(live, &point, &mut known, &mut |found, known| {
+            let content =
+                found.has_content.then(|| self.keep_file(&found, &by_hash, &mut pool, known)).transpose()?;
             entries.push(Entry { content, ..found.entry });
             Ok(())
         })?;
@@ -247,16 +279,15 @@ impl Return<'_> {
         let mut header = create_header(live, previous, &point.header.summary.backup);
         self.point.clone_into(&mut header.set_aside_for);
         let manifest = Manifest::new(header, entries);
-        // A later write must not get the same ctime as a link.
-        std::thread::sleep(TICK);
-        store.write(&manifest)?;
-        Ok(manifest.header.summary)
+        pool.write(&manifest)?;
+        Ok(manifest.header.summarize())
     }
 
+    /// `by_hash` has the contents of the returning point.
     fn keep_file(
         &self,
         found: &Found<'_>,
-        databases: &Databases<'_>,
+        by_hash: &HashMap<(&Bytes, bool), &Content>,
         pool: &mut Pool,
         known: &mut Known,
     ) -> io::Result<Content> {
@@ -266,39 +297,32 @@ impl Return<'_> {
             return Ok(content);
         }
         let file = File::open(found.handle.path())?;
-        content.original = find_reliable_version(&file, metadata);
-        let wanted = found.wanted.and_then(|wanted| wanted.content.as_ref());
-        if let Some(wanted) = wanted.filter(|wanted| found.stays && wanted.is_copy)
-            && pool.hold(wanted.file)
-            && open_intact(self.store, wanted, known, &live.cancelled)?.is_some()
+        let original = find_reliable_version(&file, metadata);
+        if found.stays
+            && let Some(wanted) = found.wanted.and_then(|wanted| wanted.content.as_ref())
         {
-            return Ok(Content { original: content.original, ..wanted.clone() });
-        }
-        if live.can_clone {
-            let (number, copy) = pool.create()?;
-            if clone_file(&file, &copy)? {
-                return Ok(Content { file: number, ..content });
+            let number = if pool.hold(wanted.file) { wanted.file } else { 0 };
+            let same =
+                Content { original, file: number, is_copy: wanted.is_copy && number != 0, ..wanted.clone() };
+            // Without room, an incomplete point still returns, and leaves another such point.
+            if same.is_kept()
+                || (!live.can_clone && check_free_space(&self.store.volumes, same.bytes).is_err())
+            {
+                return Ok(same);
+            }
+        } else if !live.can_clone {
+            (content.hash, content.original) = (known.hash(found.handle, &live.cancelled)?, original);
+            if let Some(equal) = by_hash.get(&(&content.hash, content.is_sparse())) {
+                if !equal.is_link && pool.hold(equal.file) {
+                    return Ok(Content { original, ..(*equal).clone() });
+                }
+                content.backup_path = equal.backup_path.clone();
+            }
+            if live.can_move && is_idle(&file) {
+                return Ok(Content { file: pool.hold_new(), ..content });
             }
         }
-        let number = if live.can_link { pool.link(found.handle) } else { None };
-        if number.is_none() && !found.stays {
-            let (number, copy) = pool.create()?;
-            let reader = read_blocks(&file, content.size, &live.cancelled);
-            let (hash, _) = update_copy(&reader, &copy, &mut BlockHashes::new())?;
-            return Ok(Content { file: number, hash, ..content });
-        }
-        // The handle has the version from before the link, by which the hash may be known.
-        let hash = known.hash(found.handle, &live.cancelled)?;
-        let linked = Version::of(&file.metadata()?);
-        let is_written_in_place = databases.contains(&found.entry.path) || wanted.is_some();
-        Ok(Content {
-            hash,
-            original: content.original.is_some_and(|before| before.resembles(linked)).then_some(linked),
-            file: number.unwrap_or(0),
-            is_link: number.is_some(),
-            is_copy: !found.stays && is_written_in_place,
-            ..content
-        })
+        Ok(Content { original, ..copy_file(pool, found.handle, live.can_clone, &live.cancelled)? })
     }
 
     /// Gives the data the files of the point, after [`Return::set_aside`].
@@ -314,11 +338,15 @@ impl Return<'_> {
         }
         let (point, mut spare) = (self.store.read(self.point)?, self.store.read(previous)?);
         // Programs of the host are not stopped.
-        if !self.store.has_begun_return(previous)? && self.has_changed_since(&spare)? {
+        let has_begun = self.store.has_begun_return(previous)?;
+        if !has_begun && self.has_changed_since(&spare)? {
             self.keep_present_data(previous)?;
             spare = self.store.read(previous)?;
         }
-        let mut rewrite = self.plan(&point, &spare.entries, |content| !content.is_copy)?;
+        let mut rewrite = self.plan(&point, &spare.entries)?;
+        if !has_begun {
+            self.check_vacancies(&spare, &rewrite)?;
+        }
         rewrite.spare_unknown_files(&point.entries, &spare.entries)?;
         self.rewrite(&point, &rewrite, previous)?;
         fs::rename(directory.join(REWRITING_FILE), directory.join(REPLACED_FILE))?;
@@ -333,11 +361,11 @@ impl Return<'_> {
         let _rewriting = REWRITING.lock();
         if self.store.has_begun_return(previous)? {
             let point = self.store.read(previous)?;
-            // The point goes, so its links can simply become live again, which needs no space.
-            let mut rewrite = self.plan(&point, &[], |_| true)?;
             // The undo must work even if the other point is damaged.
-            if let Ok(returning) = self.store.read(self.point) {
-                rewrite.spare_unknown_files(&point.entries, &returning.entries)?;
+            let returning = self.store.read(self.point).ok().map(|returning| returning.entries);
+            let mut rewrite = self.plan(&point, returning.as_deref().unwrap_or_default())?;
+            if let Some(returning) = &returning {
+                rewrite.spare_unknown_files(&point.entries, returning)?;
             }
             self.rewrite(&point, &rewrite, previous)?;
             if_exists(fs::remove_file(directory.join(REPLACED_FILE)))?;
@@ -347,48 +375,106 @@ impl Return<'_> {
         Ok(())
     }
 
-    /// Finds the changes that give the data the files of `point`. `spare` has further sources.
-    fn plan(&self, point: &Manifest, spare: &[Entry], may_link: fn(&Content) -> bool) -> io::Result<Rewrite> {
+    /// Fails unless the rewrite leaves the store with all files of the data that is set aside.
+    fn check_vacancies(&self, spare: &Manifest, rewrite: &Rewrite) -> io::Result<()> {
+        let present = self.store.list_numbers()?;
+        let filled: HashSet<&Path> = rewrite.stashed.iter().map(|(_, target)| target.as_path()).collect();
+        let is_lost = |content: &Content| {
+            content.file != 0
+                && !present.contains(&content.file)
+                && !filled.contains(self.store.locate_file(content.file).as_path())
+        };
+        match spare.entries.iter().find(|entry| entry.content.as_ref().is_some_and(is_lost)) {
+            Some(entry) => Err(io::Error::other(format!(
+                "a program is writing to {} during the return: stop it, and try again",
+                to_path(&entry.path).display()
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// Finds the changes that give the data the files of `point`. `other` is the other point of the return. It
+    /// has further sources, and vacancies for the files that go.
+    fn plan(&self, point: &Manifest, other: &[Entry]) -> io::Result<Rewrite> {
         let Return { store, live, .. } = *self;
         let mut known = Known::load(store)?;
-        let mut rewrite = Rewrite::default();
-        // Two files of the point must not become links to each other.
-        let mut live_files = HashSet::new();
-        let staying = compare(live, point, &mut known, &mut |found, _| {
-            if !found.stays {
-                rewrite.going.push(found.entry.path);
+        let present = store.list_numbers()?;
+        // The contents of the other point come last, so their vacancies are filled first.
+        let all = point.contents().chain(other.iter().filter_map(|entry| entry.content.as_ref()));
+        let all = Vec::from_iter(all.filter(|content| content.file != 0 && !content.hash.is_empty()));
+        let mut vacancies: HashMap<&Bytes, Vec<u64>> = HashMap::new();
+        let mut seen = HashSet::new();
+        for content in
+            all.iter().filter(|content| !present.contains(&content.file) && seen.insert(content.file))
+        {
+            vacancies.entry(&content.hash).or_default().push(content.file);
+        }
+        let mut rewrite = Rewrite { can_move: live.can_move && !live.can_clone, ..Rewrite::default() };
+        // Numbers of the stashed files, by their hashes.
+        let mut arriving: HashMap<Bytes, u64> = HashMap::new();
+        let mut freed_bytes = 0;
+        let staying = compare(live, point, &mut known, &mut |found, known| {
+            let (Entry { path, file_type, attributes, .. }, metadata) =
+                (found.entry, found.handle.metadata());
+            if found.stays {
+                if found.wanted.is_some_and(|wanted| wanted.attributes == attributes) {
+                    rewrite.unchanged.insert(path);
+                }
                 return Ok(());
             }
-            live_files.insert(Version::of(found.handle.metadata()).id());
-            if found.wanted.is_some_and(|wanted| wanted.attributes == found.entry.attributes) {
-                rewrite.unchanged.insert(found.entry.path);
+            if !file_type.same_as.is_empty() {
+                rewrite.going_links.push(path.clone());
             }
+            if found.has_content {
+                let hash = if vacancies.is_empty() {
+                    Bytes::new()
+                } else {
+                    known.hash(found.handle, &live.cancelled)?
+                };
+                match vacancies.get_mut(&hash).and_then(Vec::pop) {
+                    Some(number) => {
+                        rewrite.stashed.push((path.clone(), store.locate_file(number)));
+                        arriving.insert(hash, number);
+                    }
+                    None => freed_bytes += count_bytes(metadata),
+                }
+            }
+            rewrite.going.push(path);
             Ok(())
         })?;
-        let spare = spare.iter().filter(|entry| !staying.contains(&entry.path));
-        let spare =
-            spare.filter_map(|entry| entry.content.as_ref()).filter(|content| !content.hash.is_empty());
-        let spare: HashMap<&Bytes, &Content> = spare.map(|content| (&content.hash, content)).collect();
+        let spare = all.iter().filter(|content| present.contains(&content.file));
+        let spare: HashMap<&Bytes, &Content> = spare.map(|content| (&content.hash, *content)).collect();
         let mut lack = Lack::of(point);
+        let mut sources = Vec::new();
         for (entry, content) in list_needed(point, &staying) {
-            let source = if let Some(file) = open_intact(store, content, &mut known, &live.cancelled)? {
-                let path = store.locate_file(content.file);
-                let is_linked = content.is_link
-                    && live.can_link
-                    && may_link(content)
-                    && live_files.insert(Version::of(file.metadata()).id());
-                if is_linked { Source::Link(path) } else { Source::Copy(path) }
-            } else if let Some(other) = spare.get(&content.hash)
-                && open_intact(store, other, &mut known, &live.cancelled)?.is_some()
-            {
-                Source::Copy(store.locate_file(other.file))
-            } else {
-                lack.add(entry, content);
-                continue;
+            let mut open = |content: &Content| -> io::Result<_> {
+                let file = open_intact(store, content, &mut known, &live.cancelled)?;
+                Ok(file.map(|file| (content.file, file.metadata().nlink() == 1)))
             };
-            rewrite.sources.insert(entry.path.clone(), source);
+            let mut source = open(content)?.or_else(|| Some((*arriving.get(&content.hash)?, true)));
+            if source.is_none()
+                && let Some(equal) = spare.get(&content.hash)
+            {
+                source = open(equal)?;
+            }
+            match source {
+                Some((number, has_one_link)) => sources.push((entry, content, number, has_one_link)),
+                None => lack.add(entry, content),
+            }
         }
         lack.check()?;
+        let written_bytes: u64 = sources.iter().map(|(_, content, ..)| content.bytes).sum();
+        let is_full =
+            rewrite.can_move && make_room(&store.volumes, written_bytes.saturating_sub(freed_bytes)).is_err();
+        let mut unmovable = store.list_pinned(&point.header.summary.name)?;
+        // Of several entries with one source, only the last can take it.
+        for (entry, _, number, has_one_link) in sources.into_iter().rev() {
+            let is_moved = unmovable.insert(number) && is_full && has_one_link;
+            let path = store.locate_file(number);
+            rewrite
+                .sources
+                .insert(entry.path.clone(), if is_moved { Source::Move(path) } else { Source::Copy(path) });
+        }
         Ok(Rewrite { staying, ..rewrite })
     }
 
@@ -418,7 +504,7 @@ impl Return<'_> {
         let entries = Vec::from_iter(selected.map(find_first));
         let contents = entries.iter().filter_map(|entry| entry.content.as_ref());
         make_room(&store.volumes, contents.map(|content| content.bytes).sum())?;
-        // The files are checked after they were copied, because programs may write to shared ones meanwhile.
+        // The files are checked after they were copied, because those without a copy are read in the live data.
         let mut rewrite = Rewrite::default();
         Rewrite::default().apply(&entries, target, &live.cancelled)?;
         let copies = File::open(target)?;

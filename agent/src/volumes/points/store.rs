@@ -1,31 +1,33 @@
 //! The directory with the points of one volume or path, `VOLUMES/.points/KEY`:
 //!
-//! * `NAME.point`: a manifest; `NAME.needed`: exists while an unfinished release needs that point
-//! * `files`: the copies and hard links of all points. A file has one link for all of them, because each new
-//!   or removed link changes its ctime, after which it would have to be hashed again
+//! * `NAME.point`: a manifest
+//! * `NAME.needed`: exists while an unfinished release needs that point. Its space is the reserve for the return
+//! * `files`: the copies of all points, by their numbers
+//! * `backup`: a manifest without a point, with the versions of the files in the latest backup
 //! * `hashes`: a manifest without a point, with the hashes that the last return has computed
 //! * `rewriting`, `replaced`: the name of the return that is changing the data, or was the last to do so
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fs::{self, DirBuilder, File};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
-use rustix::fs::{AtFlags, CWD, linkat};
+use rustix::fs::{CWD, FallocateFlags, fallocate, renameat};
 use wharf_cluster::model::DataId;
-use wharf_files::{Durability, if_exists, write_atomically};
-use wharf_image::rootfs::file_copy::FileHandle;
+use wharf_files::if_exists;
 use wharf_proto::convert::check_snapshot_name;
 use wharf_proto::v1::StoredPoint;
 
 use super::PointError;
-use super::manifest::{Header, Manifest};
-use crate::volumes::mirror::Version;
+use super::expiry::note_given_up;
+use super::live::open_parent;
+use super::manifest::{Content, Header, Manifest};
 use crate::volumes::removed::move_to_removed;
+use crate::volumes::room::check_free_space;
 
 // The following names are stored on the disks of nodes, so they stay the same in all versions.
 pub(super) const POINTS_DIR: &str = ".points";
@@ -33,6 +35,7 @@ const FILES_DIR: &str = "files";
 const POINT_SUFFIX: &str = ".point";
 const NEEDED_SUFFIX: &str = ".needed";
 pub(super) const HASHES_FILE: &str = "hashes";
+pub(super) const RECEIPT_FILE: &str = "backup";
 pub(super) const REWRITING_FILE: &str = "rewriting";
 pub(super) const REPLACED_FILE: &str = "replaced";
 
@@ -83,9 +86,13 @@ impl Store {
         Ok(directories.map(|directory| Store::at(volumes, directory)).collect())
     }
 
+    pub(super) fn create(&self) -> io::Result<()> {
+        DirBuilder::new().recursive(true).mode(0o700).create(self.directory.join(FILES_DIR))
+    }
+
     /// Returns the points, the oldest first.
     pub(crate) fn list(&self) -> io::Result<Vec<StoredPoint>> {
-        Ok(self.list_headers()?.into_iter().map(|header| header.summary).collect())
+        Ok(self.list_headers()?.into_iter().map(Header::summarize).collect())
     }
 
     /// Leaves out points that cannot be read, which must not stand in the way of new ones.
@@ -129,28 +136,113 @@ impl Store {
     pub(super) fn write(&self, manifest: &Manifest) -> io::Result<()> {
         let name = &manifest.header.summary.name;
         rustix::fs::syncfs(File::open(&self.directory)?)?;
-        write_atomically(&self.locate(name, NEEDED_SUFFIX)?, b"", 0o600, Durability::Full)?;
+        self.mark_needed(name)?;
         manifest.write(&self.locate(name, POINT_SUFFIX)?)
+    }
+
+    /// Replaces the manifest of a point, unless a return has changed the point, or it is gone.
+    pub(super) fn update(&self, before: &Manifest, after: &Manifest) -> io::Result<()> {
+        if before == after {
+            return Ok(());
+        }
+        rustix::fs::syncfs(File::open(&self.directory)?)?;
+        let _returning = self.locks.returning.lock();
+        let _removing = self.locks.used.lock();
+        let path = self.locate(&before.header.summary.name, POINT_SUFFIX)?;
+        if if_exists(Manifest::read(&path))?.as_ref() == Some(before) { after.write(&path) } else { Ok(()) }
+    }
+
+    /// Keeps the reserve that the mark may have.
+    fn mark_needed(&self, name: &str) -> io::Result<()> {
+        let path = self.locate(name, NEEDED_SUFFIX)?;
+        let mark = File::options().write(true).create(true).truncate(false).mode(0o600).open(path)?;
+        mark.set_modified(SystemTime::now())?;
+        File::open(&self.directory)?.sync_all()
     }
 
     /// Marks a point as needed, if it exists.
     pub(super) fn claim(&self, name: &str) -> io::Result<()> {
         let _removing = self.locks.used.lock();
-        if !self.locate(name, POINT_SUFFIX)?.exists() {
-            return Ok(());
-        }
-        write_atomically(&self.locate(name, NEEDED_SUFFIX)?, b"", 0o600, Durability::Full)
+        if self.locate(name, POINT_SUFFIX)?.exists() { self.mark_needed(name) } else { Ok(()) }
     }
 
-    /// Lets a point give way when the disk fills.
+    /// Keeps this much space for the return of a needed point, whatever programs write. 0 frees the space.
+    pub(super) fn reserve(&self, name: &str, bytes: u64) -> io::Result<()> {
+        let path = self.locate(name, NEEDED_SUFFIX)?;
+        let Some(mark) = if_exists(File::options().write(true).truncate(true).open(path))? else {
+            return Ok(());
+        };
+        // The copies have left this room. A point that needs none must not fail for its reserve.
+        if bytes > 0 && check_free_space(&self.volumes, bytes).is_ok() {
+            let _ = fallocate(&mark, FallocateFlags::empty(), 0, bytes);
+        }
+        Ok(())
+    }
+
+    pub(super) fn measure_reserve(&self, name: &str) -> u64 {
+        self.locate(name, NEEDED_SUFFIX).and_then(|path| path.metadata()).map_or(0, |mark| mark.len())
+    }
+
+    /// Lets a point give way when the disk fills, and frees its reserve. Gives up the points whose copies a
+    /// return has moved into the live data.
     pub(crate) fn settle(&self, name: &str) -> io::Result<()> {
+        self.unmark(name)?;
+        let _returning = self.locks.returning.lock();
+        for path in self.list_manifests()? {
+            // A point that cannot be read expires with its age.
+            let Ok(point) = Manifest::read(&path) else { continue };
+            let (name, present) = (&point.header.summary.name, self.list_numbers()?);
+            let is_spent = |content: &Content| {
+                content.file != 0 && content.backup_path.is_empty() && !present.contains(&content.file)
+            };
+            if point.contents().any(is_spent) && self.give_up(name)? {
+                note_given_up(&self.volumes, &format!("restore point {name}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Frees the reserve of a point whose release has never reported its end.
+    pub(super) fn drop_stale_mark(&self, name: &str) -> io::Result<()> {
+        let _removing = self.locks.used.lock();
+        if self.is_marked(name) { Ok(()) } else { self.unmark(name) }
+    }
+
+    fn unmark(&self, name: &str) -> io::Result<()> {
         if_exists(fs::remove_file(self.locate(name, NEEDED_SUFFIX)?)).map(drop)
     }
 
-    pub(super) fn is_needed(&self, name: &str) -> bool {
+    /// Returns whether a point keeps all its files, however full the disk is.
+    pub(super) fn is_permanent(&self, _name: &str) -> bool {
+        false
+    }
+
+    fn is_marked(&self, name: &str) -> bool {
         let marked = self.locate(name, NEEDED_SUFFIX).and_then(|path| path.metadata()?.modified());
         marked.is_ok_and(|time| time.elapsed().unwrap_or_default() < MAX_NEED)
-            || self.find_unfinished_return().is_some()
+    }
+
+    pub(super) fn is_needed(&self, name: &str) -> bool {
+        self.is_marked(name) || self.is_permanent(name) || self.find_unfinished_return().is_some()
+    }
+
+    /// Returns the numbers of the files that running jobs use.
+    pub(super) fn list_held(&self) -> HashSet<u64> {
+        self.locks.used.lock().keys().copied().collect()
+    }
+
+    /// Returns the numbers of the files that the return to `point` must not move out of the store.
+    pub(super) fn list_pinned(&self, point: &str) -> io::Result<HashSet<u64>> {
+        let mut pinned = self.list_held();
+        for StoredPoint { name, .. } in self.list()? {
+            if self.is_permanent(&name) || (name != point && self.is_marked(&name)) {
+                // A damaged point must not prevent the return of another one.
+                let Ok(other) = self.read(&name) else { continue };
+                let unsaved = other.contents().filter(|content| content.backup_path.is_empty());
+                pinned.extend(unsaved.map(|content| content.file));
+            }
+        }
+        Ok(pinned)
     }
 
     /// Returns the file that marks a return which has written only a part of its files, if there is one.
@@ -189,7 +281,7 @@ impl Store {
             // After a power failure, the point must not be back without its files.
             File::open(&self.directory)?.sync_all()?;
         }
-        self.settle(name)?;
+        self.unmark(name)?;
         drop(removing);
         self.delete_unused_files().map(|()| true)
     }
@@ -207,10 +299,8 @@ impl Store {
         for path in &manifests {
             numbers.extend(Manifest::read(path)?.contents().map(|content| content.file));
         }
-        for (number, path) in self.list_files()? {
-            if !numbers.contains(&number) {
-                if_exists(fs::remove_file(path))?;
-            }
+        for number in self.list_numbers()?.difference(&numbers) {
+            if_exists(fs::remove_file(self.locate_file(*number)))?;
         }
         if manifests.is_empty() {
             if_exists(fs::remove_file(self.directory.join(HASHES_FILE)))?;
@@ -218,15 +308,13 @@ impl Store {
         Ok(())
     }
 
-    fn list_files(&self) -> io::Result<Vec<(u64, PathBuf)>> {
-        let mut files = Vec::new();
+    /// Returns the numbers of the files that the store has.
+    pub(super) fn list_numbers(&self) -> io::Result<HashSet<u64>> {
+        let mut numbers = HashSet::new();
         for entry in if_exists(fs::read_dir(self.directory.join(FILES_DIR)))?.into_iter().flatten() {
-            let entry = entry?;
-            if let Ok(number) = entry.file_name().to_string_lossy().parse() {
-                files.push((number, entry.path()));
-            }
+            numbers.extend(entry?.file_name().to_string_lossy().parse::<u64>().ok());
         }
-        Ok(files)
+        Ok(numbers)
     }
 }
 
@@ -234,32 +322,35 @@ impl Store {
 pub(super) struct Pool {
     store: Store,
     held: Vec<u64>,
-    /// Numbers of the store's files, by device and inode.
-    numbers: HashMap<(u64, u64), u64>,
+    /// True if a new point has all held files, so that there is nothing to delete.
+    is_tidy: bool,
 }
 
 impl Pool {
     pub(super) fn open(store: &Store) -> io::Result<Self> {
-        DirBuilder::new().recursive(true).mode(0o700).create(store.directory.join(FILES_DIR))?;
-        let mut numbers = HashMap::new();
-        for (number, path) in store.list_files()? {
-            if let Some(found) = if_exists(path.symlink_metadata())? {
-                numbers.insert((found.dev(), found.ino()), number);
-            }
+        store.create()?;
+        Ok(Pool { store: store.clone(), held: Vec::new(), is_tidy: false })
+    }
+
+    /// Keeps files from being deleted, if they exist.
+    pub(super) fn hold_all(&mut self, numbers: impl IntoIterator<Item = u64>) {
+        let mut used = self.store.locks.used.lock();
+        for number in numbers {
+            *used.entry(number).or_default() += 1;
+            self.held.push(number);
         }
-        Ok(Pool { store: store.clone(), held: Vec::new(), numbers })
     }
 
     /// Keeps a file from being deleted. Returns false if it does not exist.
     pub(super) fn hold(&mut self, number: u64) -> bool {
-        *self.store.locks.used.lock().entry(number).or_default() += 1;
-        self.held.push(number);
+        self.hold_all([number]);
         self.store.locate_file(number).exists()
     }
 
-    fn hold_new(&mut self) -> u64 {
+    /// Returns the number of a file that does not exist yet.
+    pub(super) fn hold_new(&mut self) -> u64 {
         let number = fastrand::u64(1..);
-        self.hold(number);
+        self.hold_all([number]);
         number
     }
 
@@ -270,17 +361,20 @@ impl Pool {
         Ok((number, File::options().read(true).write(true).create_new(true).mode(0o600).open(path)?))
     }
 
-    /// Returns the store's hard link to a file, and creates it if necessary. Returns `None` if the file
-    /// system does not allow it.
-    pub(super) fn link(&mut self, file: &FileHandle) -> Option<u64> {
-        if let Some(number) = self.numbers.get(&Version::of(file.metadata()).id()).copied()
-            && self.hold(number)
-        {
-            return Some(number);
-        }
-        let number = self.hold_new();
-        linkat(CWD, file.path(), CWD, self.store.locate_file(number), AtFlags::SYMLINK_FOLLOW).ok()?;
-        Some(number)
+    /// Moves the file at `path` below a temporary directory into the store.
+    pub(super) fn take(&mut self, directory: &File, path: &Path) -> io::Result<u64> {
+        let (number, (parent, name)) = (self.hold_new(), open_parent(directory, path)?);
+        renameat(parent, name, CWD, self.store.locate_file(number))?;
+        Ok(number)
+    }
+
+    /// Stores a point as [`Store::write`] does.
+    pub(super) fn write(&mut self, manifest: &Manifest) -> io::Result<()> {
+        let is_new = !self.store.locate(&manifest.header.summary.name, POINT_SUFFIX)?.exists();
+        self.store.write(manifest)?;
+        let kept: HashSet<u64> = manifest.contents().map(|content| content.file).collect();
+        self.is_tidy = is_new && self.held.iter().all(|number| kept.contains(number));
+        Ok(())
     }
 }
 
@@ -292,7 +386,9 @@ impl Drop for Pool {
         }
         used.retain(|_, count| *count > 0);
         drop(used);
-        if let Err(error) = self.store.delete_unused_files() {
+        if !self.is_tidy
+            && let Err(error) = self.store.delete_unused_files()
+        {
             let path = self.store.directory.display();
             tracing::warn!(%path, %error, "cannot delete unused files of restore points; it is retried later");
         }

@@ -1,9 +1,16 @@
 //! Takes points of real directories, and compares the files after a return by reading all of them. Each step
 //! opens the store anew, so it has only what a killed agent would have left.
 
+#![allow(
+    clippy::redundant_closure_for_method_calls,
+    reason = "the methods of `Return` fit only one lifetime"
+)]
+
+mod migrations;
 mod returns;
 mod space;
 mod stored;
+mod uploads;
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs::{self, File};
@@ -11,24 +18,23 @@ use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::SystemTime;
 
 use tokio_util::sync::CancellationToken;
 use wharf_cluster::model::DataId;
 use wharf_proto::v1::StoredPoint;
 
 use super::content::TICK;
-use super::{Draft, Live, Return, Store};
-use crate::tasks::task::to_timestamp;
+use super::{Draft, Keeping, Layout, Live, Return, Store, Upload};
 
 const MIB: usize = 1 << 20;
+const BACKUP: &str = "4f1c9a02";
 
 /// How the store can keep the files of the data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Disk {
     Ext4,
     /// As for a size limit, a standby, or a path on another disk.
-    WithoutLinks,
+    WithoutMoves,
     Btrfs,
 }
 
@@ -87,24 +93,79 @@ impl Node {
 
     fn open(&self, cancelled: CancellationToken) -> Live {
         let mut live = Live::open(&self.data, &self.volumes, cancelled).unwrap();
-        assert!(live.can_link);
-        live.can_link = self.disk != Disk::WithoutLinks;
+        assert!(live.can_move);
+        live.can_move = self.disk != Disk::WithoutMoves;
         live.can_clone = self.disk == Disk::Btrfs;
         live
     }
 
-    /// Begins a point with a backup that has all present files.
+    /// Begins a point, which leaves unchanged files in the backup, if there is one.
     fn begin(&self) -> io::Result<Draft> {
         std::thread::sleep(TICK * 2);
-        let now = to_timestamp(SystemTime::now()).0;
-        Draft::begin(self.store(), self.open(CancellationToken::new()), Some(now))
+        Draft::begin(self.store(), self.open(CancellationToken::new()), Keeping::InBackup(BACKUP.to_owned()))
+    }
+
+    fn try_to_take(&self, name: &str) -> io::Result<StoredPoint> {
+        let mut draft = self.begin()?;
+        draft.run_round(false)?;
+        draft.run_round(true)?;
+        draft.keep(name)
     }
 
     fn take(&self, name: &str) -> StoredPoint {
-        let mut draft = self.begin().unwrap();
-        draft.run_round(false).unwrap();
-        draft.run_round(true).unwrap();
-        draft.keep(name, "4f1c9a02").unwrap()
+        self.try_to_take(name).unwrap()
+    }
+
+    fn locate_view(&self) -> PathBuf {
+        self.volumes.join(".backup-wiki/_data")
+    }
+
+    fn begin_upload(&self) -> Upload {
+        std::thread::sleep(TICK * 2);
+        let (stage, view) = (self.volumes.join(".backup-wiki/staged"), self.locate_view());
+        let layout = Layout { stage, view, has_inner_mounts: false, alternative: "" };
+        Upload::begin(self.store(), self.open(CancellationToken::new()), layout, 0).unwrap().0
+    }
+
+    /// Copies the view of an upload to another disk, as restic would.
+    fn back_up(&self) {
+        let mut upload = self.begin_upload();
+        upload.run_round(true).unwrap();
+        upload.finish().unwrap();
+        run(self.directory.path(), &format!("rm -rf backup; cp -a {} backup", self.locate_view().display()));
+        assert!(upload.find_changed().unwrap().is_empty());
+        upload.create_receipt().write(&self.store(), BACKUP).unwrap();
+        drop(upload);
+        run(&self.volumes, "rm -r .backup-wiki");
+    }
+
+    /// Prepares a return, with the files of the backup that it lacks.
+    fn prepare(&self, point: &str) -> io::Result<()> {
+        let lack = self.step(point, |step| step.prepare())?;
+        if lack.paths.is_empty() {
+            return Ok(());
+        }
+        self.step(point, |step| step.make_room(lack.bytes))?;
+        let download = tempfile::tempdir_in(&self.volumes)?;
+        for path in lack.saved_paths.iter().map(|path| super::live::to_path(path)) {
+            fs::create_dir_all(download.path().join(path).parent().unwrap())?;
+            fs::copy(self.directory.path().join("backup").join(path), download.path().join(path))?;
+        }
+        self.step(point, |step| step.supply(&lack, download.path(), Path::new("")))?;
+        self.step(point, |step| step.prepare())?.check()
+    }
+
+    /// Lets a new file take all but this much of the free space.
+    fn fill(&self, path: &Path, free_bytes: u64) {
+        let (free, _) = crate::volumes::room::measure_disk(&self.volumes).unwrap();
+        let (file, flags) = (File::create(path).unwrap(), rustix::fs::FallocateFlags::empty());
+        // The file system may need the last blocks for the list of the others.
+        let _ = rustix::fs::fallocate(file, flags, 0, free.saturating_sub(free_bytes));
+    }
+
+    /// Fails if a live file has a link outside of the data.
+    fn check_links(&self) {
+        self.run(r#"test -z "$(find . -type f -printf '%i %n\n' | sort | uniq -c | awk '$1 != $3')""#);
     }
 
     fn step<T>(&self, point: &str, work: impl FnOnce(&Return<'_>) -> T) -> T {
@@ -115,7 +176,7 @@ impl Node {
     fn return_to(&self, point: &str, previous: &str) {
         let before = self.describe();
         for _ in 0..2 {
-            self.step(point, |step| step.prepare().unwrap().check().unwrap());
+            self.prepare(point).unwrap();
             self.step(point, |step| step.set_aside(previous).unwrap());
         }
         assert_eq!(self.describe(), before, "only the replacement changes data");
@@ -123,6 +184,7 @@ impl Node {
             self.step(point, |step| step.replace(previous).unwrap());
             self.step(point, |step| step.set_aside(previous).unwrap());
         }
+        self.check_links();
     }
 
     fn list(&self) -> Vec<String> {

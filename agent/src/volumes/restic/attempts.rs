@@ -1,8 +1,9 @@
 //! Keeps attempts that may mix moments from counting as backups.
 //!
-//! Whether a shared file has changed is known only after restic has stored its snapshot. So such an attempt
+//! Whether a streamed file has changed is known only after restic has stored its snapshot. So such an attempt
 //! gets the tag of its volume only after that check. It has a tag of its own, which the node notes on its
-//! disk until then. The next backup deletes the noted attempts, also after a crash.
+//! disk until then. An attempt that fails its check, or whose job ends first, is deleted at once. After a
+//! crash, the next backup deletes the noted attempts.
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder};
@@ -102,9 +103,27 @@ impl Restic {
         self.listing.as_ref()?.list_snapshots().await
     }
 
+    /// Deletes the attempt that the end of its job has left unchecked, in the background.
+    pub(crate) fn abandon(self) {
+        let Some((volume, tag)) = self.history.lock().open.take() else { return };
+        tokio::spawn(async move {
+            if let Err(error) = self.forget_tagged(&volume, vec![tag]).await {
+                let error = format!("{error:#}");
+                tracing::warn!(
+                    volume,
+                    error,
+                    "cannot delete the attempt of a backup; the next backup retries"
+                );
+            }
+        });
+    }
+
     /// Deletes the noted attempts. Their data stays until the repository is pruned.
     pub(super) async fn forget_attempts(&self, volume: &str) -> Result<()> {
-        let tags = self.notes.list(volume)?;
+        self.forget_tagged(volume, self.notes.list(volume)?).await
+    }
+
+    async fn forget_tagged(&self, volume: &str, tags: Vec<String>) -> Result<()> {
         if tags.is_empty() {
             return Ok(());
         }

@@ -1,4 +1,4 @@
-//! Restores single files of a backup, for a restore point whose shared files have changed.
+//! Restores single files of a backup, for a restore point that has no copies of them.
 
 use std::path::Path;
 

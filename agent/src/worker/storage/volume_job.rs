@@ -208,9 +208,8 @@ impl Job {
             }
             Step::Copy(round) => {
                 reply = self.run_round(&round, JobFiles::copy_changes).await?;
-                let digest = reply.digest.clone();
-                // Only the last round has a digest.
-                if !digest.is_empty() {
+                if !round.last.is_empty() {
+                    let digest = reply.digest.clone();
                     self.use_files(move |files| files.finish_copy(&digest)).await?;
                 }
             }
@@ -237,7 +236,7 @@ impl Job {
             Step::FindFiles(_) => reply.has_files = self.use_files(|files| files.has_node_files()).await?,
             Step::LoadSnapshot(name) => self.use_files(move |files| files.load_snapshot(&name)).await?,
             Step::OpenRepository(request) => reply = self.open_repository(&request).await?,
-            Step::RepeatStaging(bytes) => self.use_files(move |files| files.repeat_staging(bytes)).await?,
+            Step::RepeatStaging(bytes) => self.use_files(move |files| files.repeat_upload(bytes)).await?,
             Step::DeleteCopy(_) => self.use_files(JobFiles::delete_copy).await?,
             Step::Upload(request) => reply = self.upload(&request).await?,
             Step::ListBackups(volume) => reply.copies = self.find_repository()?.list(&volume).await?,
@@ -373,6 +372,9 @@ async fn report_progress(progress: &Progress, sender: &mpsc::Sender<StreamData>)
 impl Drop for Job {
     fn drop(&mut self) {
         self.cancelled.cancel();
+        if let Some(restic) = self.restic.take() {
+            restic.abandon();
+        }
         // Dropping the files deletes an unfinished copy, which blocks.
         let files = self.files.take();
         drop(tokio::task::spawn_blocking(move || drop(files)));

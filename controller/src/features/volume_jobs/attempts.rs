@@ -2,7 +2,7 @@
 //!
 //! An agent copies only the files that change, and restic reads the others in the volume. If one of those
 //! changes meanwhile, the agent discards its backup. All volumes then get a new moment, and this agent copies
-//! more. restic has the data of the first attempt, so the next one is short.
+//! more. The repository has the data of the first attempt, so the next one uploads little.
 
 use std::{collections::BTreeMap, time::Instant};
 

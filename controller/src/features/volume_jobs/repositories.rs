@@ -5,7 +5,7 @@ use anyhow::{Context, Error, Result, anyhow, bail};
 
 use super::{
     Job, JobVolume,
-    agent_job::{AgentJob, describe_missing_repository, find_step_failure},
+    agent_job::{AgentJob, describe_missing_repository, find_step_failure, is_disconnection},
     restore::format_time,
 };
 use wharf_cluster::{
@@ -203,9 +203,7 @@ async fn list_backups_of_points(job: &Job, name: &str) -> Result<Option<Vec<Stri
                 .context("a restore point may need one")?;
         let step = PointStep { step: Some(point_step::Step::List(ListPoints {})) };
         let stored = agent.run(Step::Point(step)).await?.points;
-        let listed =
-            stored.into_iter().filter(|stored| points.iter().any(|found| found.point.name == stored.name));
-        ids.extend(listed.map(|stored| stored.backup));
+        ids.extend(stored.into_iter().map(|stored| stored.backup));
     }
     Ok(Some(ids))
 }
@@ -286,8 +284,8 @@ pub(super) async fn check(job: &Job, volumes: &[JobVolume]) -> Result<()> {
         }
         let failure = check_repository(job, first).await.err();
         // If the request has named the repository, the result says nothing about the volumes' own repository,
-        // so it is not recorded.
-        if !first.is_policy_requested {
+        // so it is not recorded. Neither does an interrupted check, which stays due.
+        if !first.is_policy_requested && !failure.as_ref().is_some_and(is_disconnection) {
             record_check(job, same.iter().map(|volume| volume.name.clone()).collect(), failure.as_ref())
                 .await;
         }

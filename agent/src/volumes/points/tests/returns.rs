@@ -8,22 +8,19 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use wharf_proto::v1::StepFailure;
 
-use super::super::{Draft, Live, Return, classify_failure};
+use super::super::{Draft, Keeping, Live, Return, classify_failure};
 use super::{Disk, MIB, Node, create_wiki, migrate};
 
 fn return_there_and_back(disk: Disk) {
     let node = create_wiki(disk);
     let old = node.describe();
     let point = node.take("r1");
-    assert_eq!(point.shared_bytes >> 20, if disk == Disk::Btrfs { 0 } else { 70 });
+    assert_eq!(point.shared_bytes, 0);
+    node.check_links();
     assert_eq!(node.describe(), old);
     migrate(&node);
-    if disk != Disk::WithoutLinks {
-        node.run("rm uploads/3; echo other > new; mv new uploads/6");
-    }
-    if disk == Disk::Btrfs {
-        node.tamper("uploads/7");
-    }
+    node.run("rm uploads/3; echo other > new; mv new uploads/6");
+    node.tamper("uploads/7");
     let migrated = node.describe();
     node.return_to("r1", "r2");
     assert_eq!(node.describe(), old);
@@ -49,8 +46,8 @@ fn a_return_and_its_return_are_exact_on_ext4() {
 }
 
 #[test]
-fn a_return_and_its_return_are_exact_without_links() {
-    return_there_and_back(Disk::WithoutLinks);
+fn a_return_and_its_return_are_exact_without_moves() {
+    return_there_and_back(Disk::WithoutMoves);
 }
 
 #[test]
@@ -59,12 +56,13 @@ fn a_return_and_its_return_are_exact_on_btrfs() {
 }
 
 #[test]
-fn a_shared_file_that_was_written_in_place_needs_the_backup() {
+fn a_file_without_a_copy_comes_from_the_backup() {
     let node = create_wiki(Disk::Ext4);
     let backup = node.volumes.join(".arriving-backup");
     node.run(&format!("mkdir -p {0}/_data/uploads; cp uploads/[12] {0}/_data/uploads", backup.display()));
     let old = node.describe();
-    node.take("r1");
+    node.back_up();
+    assert_eq!(node.take("r1").shared_bytes >> 20, 78);
     node.tamper("uploads/1");
     node.tamper("uploads/2");
     let changed = node.describe();
@@ -79,7 +77,7 @@ fn a_shared_file_that_was_written_in_place_needs_the_backup() {
     node.store().remove("r2").unwrap();
 
     // Neither a link nor another content counts.
-    let supply = || node.step("r1", |step| step.supply(&lack.paths, &backup, Path::new("_data")).unwrap());
+    let supply = || node.step("r1", |step| step.supply(&lack, &backup, Path::new("_data")).unwrap());
     super::run(&backup.join("_data/uploads"), "mv 1 one; ln -s one 1; mv 2 two; cp one 2");
     supply();
     assert_eq!(node.step("r1", |step| step.prepare().unwrap()).paths.len(), 2);
@@ -93,6 +91,26 @@ fn a_shared_file_that_was_written_in_place_needs_the_backup() {
 
     let error = anyhow::Error::from(node.step("r0", |step| step.prepare().map(drop).unwrap_err()));
     assert_eq!(classify_failure(&error), Some(StepFailure::NoPoint));
+}
+
+#[test]
+fn a_renamed_file_is_found_in_the_backup_by_its_hash() {
+    let node = create_wiki(Disk::Ext4);
+    let old = node.describe();
+    node.back_up();
+    node.take("r1");
+    node.fill(&node.volumes.join("other"), 20 * MIB as u64);
+    node.run("mv uploads media");
+    let migrated = node.describe();
+    node.return_to("r1", "r2");
+    node.step("r1", |step| step.undo("r2").unwrap());
+    assert_eq!(node.describe(), migrated);
+    node.store().remove("r2").unwrap();
+    node.return_to("r1", "r3");
+    assert_eq!(node.describe(), old);
+    node.run("echo more >> uploads/1");
+    node.return_to("r3", "r4");
+    assert_eq!(node.describe(), migrated);
 }
 
 #[test]
@@ -118,7 +136,7 @@ fn the_last_round_has_each_write_and_reads_no_unchanged_file() {
     node.tamper("photos/1");
     assert!(draft.run_round(true).unwrap() < MIB as u64);
     let old = node.describe();
-    draft.keep("r1", "").unwrap();
+    draft.keep("r1").unwrap();
     write(3);
     node.tamper("photos/1");
     node.return_to("r1", "r2");
@@ -129,7 +147,7 @@ fn the_last_round_has_each_write_and_reads_no_unchanged_file() {
 
 #[test]
 fn an_interrupted_replacement_can_be_continued_or_undone() {
-    for disk in [Disk::Ext4, Disk::WithoutLinks] {
+    for disk in [Disk::Ext4, Disk::WithoutMoves] {
         let node = create_wiki(disk);
         let old = node.describe();
         node.take("r1");
@@ -178,9 +196,9 @@ fn a_single_file_returns_without_its_neighbours() {
     let node = Node::new(Disk::Ext4, 64);
     node.run("echo old > app.db; echo a > other");
     let open = || Live::open(&node.data.join("app.db"), &node.volumes, CancellationToken::new()).unwrap();
-    let mut draft = Draft::begin(node.store(), open(), None).unwrap();
+    let mut draft = Draft::begin(node.store(), open(), Keeping::OnNode).unwrap();
     draft.run_round(true).unwrap();
-    draft.keep("r1", "").unwrap();
+    draft.keep("r1").unwrap();
     node.run("echo new > app.db; echo b > other");
     let step = Return { store: &node.store(), live: &open(), point: "r1" };
     step.set_aside("r2").unwrap();
@@ -195,9 +213,10 @@ fn a_single_file_returns_without_its_neighbours() {
 fn files_are_extracted_only_with_the_content_of_the_point() {
     let node = create_wiki(Disk::Ext4);
     let old = node.describe();
+    node.back_up();
     node.take("r1");
     node.tamper("uploads/7");
-    migrate(&node);
+    node.run("chown -hR 999 .; mv odd even");
     let extract = |path: &str| {
         let target = node.volumes.join(format!(".arriving-{}", fastrand::u64(..)));
         node.step("r1", |step| step.extract(Path::new(path), &target))?
@@ -217,7 +236,7 @@ fn files_are_extracted_only_with_the_content_of_the_point() {
 
 #[test]
 fn what_the_host_writes_during_a_return_is_not_deleted() {
-    for disk in [Disk::Ext4, Disk::WithoutLinks] {
+    for disk in [Disk::Ext4, Disk::WithoutMoves] {
         let node = Node::new(disk, 200);
         node.run("echo old > file");
         let old = node.describe();
@@ -249,7 +268,7 @@ fn the_last_round_has_new_names_and_attributes_of_unchanged_files() {
     node.run("mv zoo odd");
     xattr::set(node.data.join("uploads/2"), "user.kind", b"late").unwrap();
     draft.run_round(true).unwrap();
-    draft.keep("r1", "").unwrap();
+    draft.keep("r1").unwrap();
     let old = node.describe();
     migrate(&node);
     node.return_to("r1", "r2");

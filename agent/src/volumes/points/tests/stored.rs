@@ -7,8 +7,10 @@ use std::path::Path;
 use tokio_util::sync::CancellationToken;
 use wharf_cluster::model::DataId;
 
+use super::super::manifest::{Content, Manifest};
+use super::{BACKUP, Disk, MIB, Node};
 use crate::fixtures::StoredNode;
-use crate::volumes::points::{Live, Return, Store};
+use crate::volumes::points::{Live, Return, Store, complete_points};
 use crate::volumes::snapshots::Snapshots;
 
 #[test]
@@ -37,6 +39,55 @@ fn a_point_of_level_9_and_the_data_that_its_return_has_set_aside_come_back() {
         let [file, large, twin] =
             ["file", "logs/large", "twin"].map(|name| data.join(name).metadata().unwrap());
         assert_eq!((file.uid(), file.gid(), large.ino()), (70, 71, twin.ino()));
+    }
+}
+
+/// Takes a point as feature level 9 did on a tight disk: with hard links to the live files.
+fn take_linked(node: &Node, name: &str) {
+    node.take(name);
+    let store = node.store();
+    store.settle(name).unwrap();
+    let Manifest { header, mut entries } = store.read(name).unwrap();
+    for entry in &mut entries {
+        let Some(content) = entry.content.as_mut().filter(|content| content.size > 0) else { continue };
+        let link = store.locate_file(content.file);
+        fs::remove_file(&link).unwrap();
+        fs::hard_link(node.data.join(super::super::live::to_path(&entry.path)), link).unwrap();
+        *content = Content { is_link: true, is_copy: false, original: None, ..content.clone() };
+    }
+    store.write(&Manifest::new(header, entries)).unwrap();
+}
+
+#[test]
+fn a_point_with_links_is_completed_where_there_is_room_or_a_backup() {
+    for has_room in [true, false] {
+        let node = Node::new(Disk::Ext4, 100);
+        for (path, size) in [("film", 12 * MIB), ("deleted", 2 * MIB), ("master.lock", 33)] {
+            node.write(path, size);
+        }
+        let old = node.describe();
+        take_linked(&node, "r1");
+        node.run("rm deleted");
+        let is_incomplete = || node.store().list().unwrap()[0].is_incomplete;
+        let other = node.volumes.join("other");
+        node.fill(&other, 15 * MIB as u64);
+        complete_points(&node.volumes).unwrap();
+        assert!(is_incomplete());
+        node.run(r#"test "$(stat -c %h master.lock film | xargs)" = "1 2""#);
+
+        if has_room {
+            fs::remove_file(&other).unwrap();
+        } else {
+            node.back_up();
+        }
+        complete_points(&node.volumes).unwrap();
+        assert!(!is_incomplete());
+        assert_eq!(node.store().list().unwrap()[0].backup == BACKUP, !has_room);
+        node.check_links();
+        let _ = fs::remove_file(other);
+        node.tamper("film");
+        node.return_to("r1", "r2");
+        assert_eq!(node.describe(), old);
     }
 }
 

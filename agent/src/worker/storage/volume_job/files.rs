@@ -12,7 +12,7 @@
 mod node_path;
 mod points;
 mod restore;
-mod staged;
+mod upload;
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write};
@@ -36,8 +36,8 @@ use super::stand_in::StandInMount;
 use crate::spec::volume_data_dir;
 use crate::volumes::directory::record_upload;
 use crate::volumes::mirror::extras::Extras;
-use crate::volumes::mirror::{Replica, Round, Scanner, Staging, UpdateSink};
-use crate::volumes::points::Draft;
+use crate::volumes::mirror::{Replica, Round, Scanner, UpdateSink};
+use crate::volumes::points::{Draft, Receipt, Upload};
 use crate::volumes::progress::Progress;
 use crate::volumes::quota;
 use crate::volumes::room::make_room;
@@ -77,10 +77,12 @@ pub(super) struct JobFiles {
     scanner: Option<Scanner>,
     /// Present until the copy is complete.
     replica: Option<Replica>,
-    /// Set if the rounds stage files for a backup: size up to which they also copy unchanged files.
+    /// Set if the rounds are those of a backup: size up to which they also copy unchanged files.
     allowance: Option<u64>,
     /// It precedes `copy`, because its mount has to go before that directory.
-    staging: Option<Staging>,
+    upload: Option<Upload>,
+    /// Files from before the start of a backup that reads the volume itself.
+    receipt: Option<Receipt>,
     extras: Option<Extras>,
     copy: Option<IncomingVolume>,
     /// Restore point that is being taken.
@@ -108,7 +110,8 @@ impl JobFiles {
             scanner: None,
             replica: None,
             allowance: None,
-            staging: None,
+            upload: None,
+            receipt: None,
             extras: None,
             copy: None,
             draft: None,
@@ -278,8 +281,8 @@ impl JobFiles {
     }
 
     pub(super) fn finish_copy(&mut self, digest: &[u8]) -> io::Result<()> {
-        if self.staging.is_some() {
-            return self.finish_staging(digest);
+        if self.upload.is_some() {
+            return self.finish_view();
         }
         self.replica.take().ok_or_else(no_copy_error)?.finish(digest)
     }
@@ -298,7 +301,7 @@ impl JobFiles {
 
     pub(super) fn delete_copy(&mut self) -> io::Result<()> {
         self.replica = None;
-        self.staging = None;
+        self.upload = None;
         self.extras = None;
         self.copy = None;
         Ok(())
@@ -325,7 +328,7 @@ impl JobFiles {
     /// Copies the changes of the volume since the previous round.
     pub(super) fn copy_changes(&mut self, is_last: bool) -> io::Result<VolumeReply> {
         if let Some(allowance) = self.allowance {
-            return self.stage_changes(allowance, is_last);
+            return self.run_upload_round(allowance, is_last);
         }
         if self.scanner.is_none() {
             self.start_local_copy(self.find_data_to_save()?, Purpose::Saving)?;

@@ -24,8 +24,7 @@ use wharf_proto::v1::{CopiedVolume, CopyRound, PointReturn, PointStep, StoredPoi
 
 use super::Job;
 use super::files::{JobFiles, NodePath};
-use crate::volumes::points::{Lack, expiry};
-use crate::volumes::room::make_room;
+use crate::volumes::points::{Keeping, Lack, complete_points, expiry};
 use crate::worker::Worker;
 use crate::worker::storage::named_volumes::{INCOMING_PREFIX, IncomingVolume, is_volume_name};
 
@@ -59,14 +58,13 @@ impl Job {
                 reply.estimate = Some(self.use_files(estimate).await?);
             }
             Point::Round(round) => {
-                let began = Some(round.backup_began).filter(|time| *time > 0);
-                let run = move |files: &mut JobFiles, is_last| files.run_point_round(began, is_last);
+                let keeping =
+                    if round.backup_began > 0 { Keeping::InBackup(round.backup) } else { Keeping::OnNode };
+                let run = move |files: &mut JobFiles, is_last| files.run_point_round(keeping, is_last);
                 reply = self.run_round(&CopyRound { last: round.last }, run).await?;
             }
             Point::Keep(keep) => {
-                reply
-                    .points
-                    .push(self.use_files(move |files| files.keep_point(&keep.name, &keep.backup)).await?);
+                reply.points.push(self.use_files(move |files| files.keep_point(&keep.name)).await?);
             }
             Point::PrepareReturn(point) => self.prepare_return(&point).await?,
             Point::SetAside(request) => reply.points.push(self.set_aside(request).await?),
@@ -86,7 +84,7 @@ impl Job {
         Ok(reply)
     }
 
-    /// Verifies a point, and takes the shared files that have changed from its backup.
+    /// Verifies a point, and takes the files from its backup that the node lacks.
     async fn prepare_return(&self, point: &str) -> Result<()> {
         let mut lack = self.find_lack(point).await?;
         if let Some(restic) = &self.restic
@@ -94,8 +92,9 @@ impl Job {
             && !lack.backup.is_empty()
         {
             let (volumes, bytes) = (self.worker.volumes_dir().to_owned(), lack.bytes);
+            let name = point.to_owned();
             let create = move |files: &mut JobFiles| {
-                make_room(&volumes, bytes)?;
+                files.use_return(&name, |returning| returning.make_room(bytes))?;
                 // The copy never becomes a volume, so its name does not matter.
                 Ok((IncomingVolume::create(&volumes, "point")?, files.locate_in_backup()))
             };
@@ -103,7 +102,7 @@ impl Job {
             let paths = join_paths(&prefix, &lack);
             self.progress.expect_bytes(bytes);
             let downloaded = restic.download_files(&lack.backup, &paths, copy.directory()).await;
-            let (name, lacking) = (point.to_owned(), lack.paths.clone());
+            let (name, lacking) = (point.to_owned(), lack);
             let supply = move |files: &mut JobFiles| {
                 files.use_return(&name, |returning| returning.supply(&lacking, copy.directory(), &prefix))
             };
@@ -138,7 +137,7 @@ impl Job {
 
 /// Returns the paths that the lacking files have in a backup.
 fn join_paths(prefix: &Path, lack: &Lack) -> Vec<Vec<u8>> {
-    lack.paths.iter().map(|path| [prefix.as_os_str().as_bytes(), &path[..]].join(&b'/')).collect()
+    lack.saved_paths.iter().map(|path| [prefix.as_os_str().as_bytes(), &path[..]].join(&b'/')).collect()
 }
 
 fn undo(files: &JobFiles, request: &PointReturn) -> io::Result<()> {
@@ -185,12 +184,17 @@ impl Worker {
         Ok(tokio::task::spawn_blocking(extract).await??)
     }
 
-    /// Removes expired points and snapshots of restores, now and then. Never returns.
+    /// Removes expired points and snapshots of restores, and completes older points, now and then. Never returns.
     pub(in crate::worker) async fn expire_points(self: Arc<Self>) {
         loop {
             let worker = self.clone();
-            // Fails only when the agent exits.
-            let _ = tokio::task::spawn_blocking(move || worker.expire_old_data()).await;
+            let tend = move || {
+                worker.expire_old_data();
+                complete_points(worker.volumes_dir())
+            };
+            if let Ok(Err(error)) = tokio::task::spawn_blocking(tend).await {
+                tracing::warn!(%error, "cannot list the restore points; it is retried later");
+            }
             tokio::time::sleep(EXPIRY_INTERVAL).await;
         }
     }

@@ -9,7 +9,7 @@ use crate::volumes::mirror::extras;
 use crate::volumes::restic::Restic;
 
 impl Job {
-    /// Opens a repository. restic computes its key for half a second, so the first files are staged
+    /// Opens a repository. restic computes its key for half a second, so the first files are copied
     /// meanwhile. `bytes` in the reply tells the leader that this round has succeeded.
     pub(super) async fn open_repository(&mut self, request: &OpenRepository) -> Result<VolumeReply> {
         let data = &self.worker.components.node_config.data_dir;
@@ -18,7 +18,7 @@ impl Job {
             if allowance == 0 {
                 return Ok(0);
             }
-            self.use_files(move |files| files.begin_staging(allowance)).await
+            self.use_files(move |files| files.begin_upload(allowance)).await
         };
         let (restic, bytes) = tokio::try_join!(Restic::open(request, data, self.progress.clone()), staging)?;
         let restic_version = if request.asks_version { restic.read_version().await } else { 0 };
@@ -54,7 +54,8 @@ impl Job {
         let id = restic.confirm(&self.name, &attempt).await?;
         self.progress.expect_bytes(0);
         drop(source);
-        self.use_files(JobFiles::end_upload).await?;
+        let backup = id.clone();
+        self.use_files(move |files| files.end_upload(&backup)).await?;
         Ok(VolumeReply {
             copies: vec![SavedCopy {
                 volume: self.name.clone(),

@@ -48,7 +48,7 @@ pub(super) async fn run(core: Arc<Core>, sessions: Arc<Sessions>, Chore { stack,
 
 /// Returns false if the node is out of reach. Other failures would only repeat, and the node gives up old
 /// points by itself.
-async fn tell_node(job: &Job, entry: &PointData, steps: &[Step]) -> bool {
+pub(super) async fn tell_node(job: &Job, entry: &PointData, steps: &[Step]) -> bool {
     let is_gone = {
         let state = job.core.published.state();
         state.node(entry.node).is_none()

@@ -10,6 +10,7 @@ use anyhow::Result;
 use tokio::time::{sleep, timeout};
 
 use super::{
+    chores::tell_node,
     nodes::wait_for_agents,
     returning,
     taking::{Copies, plan_backups},
@@ -30,7 +31,7 @@ use wharf_cluster::{
     model::{DataId, PointStep, RestorePoint},
     releases::points::{Work, find_work, report},
 };
-use wharf_proto::v1::StepFailure;
+use wharf_proto::v1::{StepFailure, point_step};
 use wharf_units::text::clean_output_line;
 
 /// Time after the first loss of a stream in a step, from which another loss fails that step.
@@ -64,6 +65,7 @@ pub(super) async fn run(core: Arc<Core>, sessions: Arc<Sessions>, stack: String)
     let mut last_command: Option<Command> = None;
     while let Some(due) = find_due(&core, &stack) {
         current.take_if(|job| job.name != due.point.name || due.point.step == PointStep::Failed);
+        let mut is_replaced = false;
         let command = match due.work {
             Work::Wait(until) => {
                 if !wait_for_change(&core, &mut changes, until).await {
@@ -84,6 +86,7 @@ pub(super) async fn run(core: Arc<Core>, sessions: Arc<Sessions>, stack: String)
                     tokio::task::yield_now().await;
                     continue;
                 };
+                is_replaced = matches!(news, PointNews::Replaced);
                 report(&stack, &due.point, news)
             }
         };
@@ -94,6 +97,12 @@ pub(super) async fn run(core: Arc<Core>, sessions: Arc<Sessions>, stack: String)
         // After an error, the state still calls for the same step.
         if let Err(error) = core.proposer.propose_with_retry(command).await {
             tracing::debug!(stack, %error, "a step of a restore point was not recorded");
+        } else if is_replaced && let Some(PointJob { job, name, .. }) = &current {
+            // The data that is set aside may be what has filled the disk, on which no task could start. If a
+            // node misses this, it is told at the end of the release.
+            for entry in &due.point.data {
+                tell_node(job, entry, &[point_step::Step::Settle(name.clone())]).await;
+            }
         }
     }
 }
@@ -264,8 +273,9 @@ impl PointJob {
             lock.take(job, point).await;
             copies = Copies::open(job, &point.data, created).await?;
         }
+        let copies = copies.run_rounds(job).await?;
         let left_out = copies.left_out.clone();
-        self.copies = Some(copies.run_rounds(job).await?);
+        self.copies = Some(copies);
         Ok(PointNews::Prepared { left_out })
     }
 }

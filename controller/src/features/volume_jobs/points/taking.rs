@@ -3,38 +3,115 @@
 
 use std::{sync::Arc, time::Instant};
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Error, Result, anyhow, ensure};
+use futures::future::try_join_all;
 
 use super::lead::shorten;
 use super::nodes::{OpenData, open_all, run_each, wrap};
-use crate::features::volume_jobs::{Job, back_up_before_update, rounds::Rounds};
+use crate::features::volume_jobs::{
+    Job, agent_job::find_step_failure, back_up_before_update, rounds::Rounds,
+};
 use wharf_cluster::{
+    backup::SET_REPOSITORY_COMMAND,
     ids::Timestamp,
     model::{CopyMode, DataId, PointData},
     releases::points::can_back_up,
     state::State,
 };
 use wharf_proto::v1::{
-    EstimatePoint, KeepPoint, ListPoints, NoArguments, PointRound, point_step, volume_step::Step,
+    EstimatePoint, KeepPoint, ListPoints, NoArguments, PointEstimate, PointRound, StepFailure, VolumeReply,
+    point_step, volume_step::Step,
 };
+
+/// Reason why an agent of feature level 9 makes no complete point.
+const LINKS_FILES: &str = "the agent of its node would not copy all files: upgrade the node";
 
 /// Copies that the agents are making for a point.
 pub(super) struct Copies {
-    opened: Vec<OpenData>,
-    /// One for each of `opened`.
-    sharing: Vec<Sharing>,
+    parts: Vec<Part>,
     /// Data that is left out, with the reason.
     pub(super) left_out: Vec<(DataId, String)>,
 }
 
-/// Second source for the files that a point shares with the live data.
-enum Sharing {
-    /// There is no repository, or the point copies all files.
-    Alone,
-    /// The point needs a backup, and has none yet.
+/// Data of one node.
+struct Part {
+    open: OpenData,
+    keeping: Keeping,
+    has_repository: bool,
+}
+
+/// Where a point has the files that do not change.
+enum Keeping {
+    OnNode,
+    /// They belong into a backup, which does not exist yet.
     LacksBackup,
     /// The backup with this id has the files that have not changed since `began`, by the node's clock.
-    Backup { id: String, began: u64 },
+    Backup {
+        id: String,
+        began: u64,
+    },
+}
+
+/// Returns whether data blocks no update if it does not fit.
+fn is_optional(entry: &PointData) -> bool {
+    entry.size_limit.is_some() && matches!(entry.data, DataId::Path(_))
+}
+
+/// Returns whether unchanged files should stay in a backup. Copies make a return faster, so they are preferred
+/// while those of all data of the node, `node_bytes`, leave half of its room to the migration.
+fn prefers_backup(estimate: &PointEstimate, node_bytes: u64) -> bool {
+    match estimate.room {
+        Some(room) => estimate.needed_bytes > 0 && node_bytes > room / 2,
+        None => estimate.shared_bytes > 0,
+    }
+}
+
+/// Adds the ways on to the reason why data cannot be kept.
+fn name_ways(reason: &str, data: &DataId, has_repository: bool) -> Error {
+    let skip = "to update without a restore point, add --no-restore-point";
+    let omit = "to leave this volume out, set \"x-wharf-restore-point: false\" in its definition";
+    match data {
+        DataId::Path(_) => anyhow!("{reason}; {skip}"),
+        DataId::Volume(_) if has_repository => anyhow!("{reason}; {omit}; {skip}"),
+        DataId::Volume(_) => anyhow!(
+            "{reason}; {omit}; {skip}; unchanged files need no copy if the volume has backups in a repository: \
+             {SET_REPOSITORY_COMMAND}"
+        ),
+    }
+}
+
+impl Part {
+    fn find_backup(&self) -> (String, u64) {
+        if let Keeping::Backup { id, began } = &self.keeping {
+            (id.clone(), *began)
+        } else {
+            Default::default()
+        }
+    }
+
+    fn create_round(&self, last: String) -> Step {
+        let (backup, backup_began) = self.find_backup();
+        wrap(point_step::Step::Round(PointRound { last, backup_began, backup }))
+    }
+
+    async fn run(&mut self, step: Step) -> Result<VolumeReply> {
+        self.open.run(step).await.map_err(|error| match find_step_failure(&error) {
+            StepFailure::NoRoom => {
+                name_ways(&format!("{error:#}"), &self.open.entry.data, self.has_repository)
+            }
+            _ => error,
+        })
+    }
+}
+
+/// Has all agents take their steps at the same time. The first error ends the wait.
+async fn run_all(parts: Vec<&mut Part>, create_step: impl Fn(&Part) -> Step) -> Result<Vec<VolumeReply>> {
+    let mut running = Vec::new();
+    for part in parts {
+        let step = create_step(part);
+        running.push(part.run(step));
+    }
+    try_join_all(running).await
 }
 
 /// Returns the id of the last good backup of a volume, if its data is from after `since`.
@@ -60,28 +137,42 @@ impl Copies {
         let steps = Vec::from_iter(steps);
         let replies = run_each(&mut all, steps).await?;
         let estimates = Vec::from_iter(replies.into_iter().map(|reply| reply.estimate.unwrap_or_default()));
-        let mut left_out: Vec<(DataId, String)> = Vec::new();
-        for (entry, estimate) in entries.iter().zip(&estimates) {
-            let is_omitted = entry.size_limit.is_some() && !estimate.omission.is_empty();
-            if is_omitted && !left_out.iter().any(|(data, _)| *data == entry.data) {
-                left_out.push((entry.data.clone(), shorten(&anyhow!("{}", estimate.omission))));
-            }
-        }
         let age = job.core.proposer.now().millis_since(created);
-        let mut copies = Copies { opened: Vec::new(), sharing: Vec::new(), left_out };
-        for (open, estimate) in all.into_iter().zip(estimates) {
-            let data = &open.entry.data;
-            if copies.left_out.iter().any(|(other, _)| other == data) {
-                continue;
+        let mut copies = Copies { parts: Vec::new(), left_out: Vec::new() };
+        let mut omissions = Vec::new();
+        for (open, estimate) in all.into_iter().zip(&estimates) {
+            let (entry, data) = (&open.entry, &open.entry.data);
+            let has_repository = can_back_up(&state, data);
+            let neighbours = entries.iter().zip(&estimates).filter(|(other, _)| other.node == entry.node);
+            let node_bytes = neighbours.fold(0, |sum, (_, other)| other.needed_bytes.saturating_add(sum));
+            if entry.size_limit.is_some() && !estimate.omission.is_empty() {
+                omissions.push((data.clone(), anyhow!("{}", estimate.omission)));
+            } else if estimate.shared_bytes > 0 && !has_repository {
+                ensure!(
+                    is_optional(entry),
+                    name_ways(&format!("{data}: {LINKS_FILES}"), data, has_repository)
+                );
+                omissions.push((data.clone(), anyhow!(LINKS_FILES)));
             }
-            copies.sharing.push(match find_backup(&state, data.as_str(), created) {
-                _ if estimate.shared_bytes == 0 || !can_back_up(&state, data) => Sharing::Alone,
-                Some(id) => Sharing::Backup { id, began: estimate.now.saturating_sub(age) },
-                None => Sharing::LacksBackup,
-            });
-            copies.opened.push(open);
+            let keeping = match find_backup(&state, data.as_str(), created) {
+                _ if !has_repository || !prefers_backup(estimate, node_bytes) => Keeping::OnNode,
+                Some(id) => Keeping::Backup { id, began: estimate.now.saturating_sub(age) },
+                None => Keeping::LacksBackup,
+            };
+            copies.parts.push(Part { open, keeping, has_repository });
         }
+        copies.leave_out(omissions);
         Ok(copies)
+    }
+
+    /// Leaves data out on all its nodes.
+    fn leave_out(&mut self, omissions: Vec<(DataId, Error)>) {
+        for (data, reason) in omissions {
+            self.parts.retain(|part| part.open.entry.data != data);
+            if !self.left_out.iter().any(|(other, _)| *other == data) {
+                self.left_out.push((data, shorten(&reason)));
+            }
+        }
     }
 
     /// Makes the copies of a prepared point again. Data that has outgrown its limit since then stays in,
@@ -95,8 +186,8 @@ impl Copies {
     /// Fails if an agent has been away since its stream was opened. That explains the failure of a backup,
     /// which reports only a text.
     pub(super) async fn check_streams(&mut self) -> Result<()> {
-        let steps = vec![wrap(point_step::Step::List(ListPoints {})); self.opened.len()];
-        run_each(&mut self.opened, steps).await.map(drop)
+        let list = |_: &Part| wrap(point_step::Step::List(ListPoints {}));
+        run_all(self.parts.iter_mut().collect(), list).await.map(drop)
     }
 
     /// Copies until few changes are left.
@@ -105,38 +196,56 @@ impl Copies {
         let mut rounds = Rounds::default();
         loop {
             let start = Instant::now();
-            self.run_round(String::new()).await?;
+            self.run_round().await?;
             if !rounds.record(start.elapsed()) {
                 return Ok(self);
             }
         }
     }
 
-    async fn run_round(&mut self, last: String) -> Result<()> {
-        let steps = Vec::from_iter(self.sharing.iter().map(|sharing| {
-            let backup_began = if let Sharing::Backup { began, .. } = sharing { *began } else { 0 };
-            wrap(point_step::Step::Round(PointRound { last: last.clone(), backup_began }))
-        }));
-        run_each(&mut self.opened, steps).await.map(drop)
+    /// Optional data gets the room that the other data leaves.
+    async fn run_round(&mut self) -> Result<()> {
+        let (optional, required): (Vec<&mut Part>, Vec<&mut Part>) =
+            self.parts.iter_mut().partition(|part| is_optional(&part.open.entry));
+        run_all(required, |part| part.create_round(String::new())).await?;
+        let mut omissions = Vec::new();
+        for part in optional {
+            let step = part.create_round(String::new());
+            match part.open.agent.run(step).await {
+                Ok(_) => {}
+                Err(error) if find_step_failure(&error) == StepFailure::NoRoom => {
+                    omissions.push((part.open.entry.data.clone(), error));
+                }
+                Err(error) => return Err(error.context(part.open.entry.data.to_string())),
+            }
+        }
+        self.leave_out(omissions);
+        Ok(())
     }
 
     /// Copies the last changes. No program continues before all are paused, so all copies have the data of
     /// one moment.
     pub(super) async fn finish(mut self, job: &Job) -> Result<Self> {
         job.send_note("copying the last changes".to_owned());
-        let pauses = vec![Step::Pause(NoArguments {}); self.opened.len()];
-        run_each(&mut self.opened, pauses).await?;
-        self.run_round(CopyMode::Pause.to_string()).await?;
+        run_all(self.parts.iter_mut().collect(), |_| Step::Pause(NoArguments {})).await?;
+        run_all(self.parts.iter_mut().collect(), |part| part.create_round(CopyMode::Pause.to_string()))
+            .await?;
         Ok(self)
     }
 
     /// Has the nodes store the finished copies as a point.
     pub(super) async fn keep(mut self, name: &str) -> Result<()> {
-        let steps = Vec::from_iter(self.sharing.iter().map(|sharing| {
-            let backup = if let Sharing::Backup { id, .. } = sharing { id.clone() } else { String::new() };
-            wrap(point_step::Step::Keep(KeepPoint { name: name.to_owned(), backup }))
-        }));
-        run_each(&mut self.opened, steps).await.map(drop)
+        let keep = |part: &Part| {
+            wrap(point_step::Step::Keep(KeepPoint { name: name.to_owned(), backup: part.find_backup().0 }))
+        };
+        let replies = run_all(self.parts.iter_mut().collect(), keep).await?;
+        for (Part { open, has_repository, .. }, reply) in self.parts.iter().zip(replies) {
+            let data = &open.entry.data;
+            let is_complete =
+                reply.points.iter().all(|point| point.shared_bytes == 0 || !point.backup.is_empty());
+            ensure!(is_complete, name_ways(&format!("{data}: {LINKS_FILES}"), data, *has_repository));
+        }
+        Ok(())
     }
 }
 
@@ -144,9 +253,8 @@ impl Copies {
 pub(super) struct Backups(Vec<Arc<str>>);
 
 pub(super) fn plan_backups(copies: &Copies) -> Option<Backups> {
-    let all = copies.opened.iter().zip(&copies.sharing);
-    let lacking = all.filter(|(_, sharing)| matches!(sharing, Sharing::LacksBackup));
-    let names: Vec<Arc<str>> = lacking.map(|(open, _)| open.entry.data.as_str().into()).collect();
+    let lacking = copies.parts.iter().filter(|part| matches!(part.keeping, Keeping::LacksBackup));
+    let names: Vec<Arc<str>> = lacking.map(|part| part.open.entry.data.as_str().into()).collect();
     (!names.is_empty()).then_some(Backups(names))
 }
 
@@ -163,6 +271,6 @@ impl Backups {
             return Ok(());
         }
         let reason = result.err().unwrap_or_else(|| anyhow!("the cluster has not recorded it"));
-        Err(reason).context("it needs a backup, for the files that are too many to copy")
+        Err(reason).context("it needs a backup, because its node has little room for copies")
     }
 }

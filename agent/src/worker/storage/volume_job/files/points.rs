@@ -11,7 +11,7 @@ use wharf_files::if_exists;
 use wharf_proto::v1::{EstimatePoint, PointEstimate, PointReturn, StoredPoint, VolumeReply};
 
 use super::{JobFiles, can_clone, no_copy_error};
-use crate::volumes::points::{self, Draft, Live, Return, Store};
+use crate::volumes::points::{self, Draft, Keeping, Live, Return, Store};
 use crate::volumes::removed::list_mounts_below;
 
 impl JobFiles {
@@ -35,7 +35,7 @@ impl JobFiles {
     }
 
     /// Opens the data. Fails if it is not there, or is in the middle of a return.
-    fn open_complete_data(&self) -> io::Result<Live> {
+    pub(super) fn open_complete_data(&self) -> io::Result<Live> {
         if let Some(reason) = self.worker.describe_unfinished_return(&DataId::parse(&self.name)) {
             return Err(io::Error::other(reason));
         }
@@ -64,7 +64,7 @@ impl JobFiles {
             live
         } else {
             let data = self.find_data()?.canonicalize()?;
-            // Neither hard links nor reflinks cross the mount at `_data`, but the path itself may allow them.
+            // Neither renames nor reflinks cross the mount at `_data`, but the path itself may allow them.
             let identify = |path: &Path| path.metadata().ok().map(|found| (found.dev(), found.ino()));
             let path = self.node_path.as_ref().map(|node_path| Path::new(&node_path.path));
             let direct = path.filter(|path| list_mounts_below(path).is_ok_and(|mounts| mounts.is_empty()));
@@ -76,8 +76,8 @@ impl JobFiles {
             live
         };
         live.can_clone = can_clone(&live.root(), volumes);
-        // A deleted file would count against the limit for as long as a point has a link to it.
-        live.can_link &= !self.has_limit;
+        // No file can be renamed across the border of a quota.
+        live.can_move &= !self.has_limit;
         Ok(live)
     }
 
@@ -115,23 +115,23 @@ impl JobFiles {
 
     pub(in crate::worker) fn run_point_round(
         &mut self,
-        backup_began: Option<u64>,
+        keeping: Keeping,
         is_last: bool,
     ) -> io::Result<VolumeReply> {
         let mut draft = match self.draft.take() {
             Some(draft) => draft,
-            None => Draft::begin(self.points(), self.open_complete_data()?, backup_began)?,
+            None => Draft::begin(self.points(), self.open_complete_data()?, keeping)?,
         };
         let bytes = draft.run_round(is_last)?;
         self.draft = Some(draft);
         Ok(VolumeReply { bytes, ..VolumeReply::default() })
     }
 
-    pub(in crate::worker) fn keep_point(&mut self, name: &str, backup: &str) -> io::Result<StoredPoint> {
+    pub(in crate::worker) fn keep_point(&mut self, name: &str) -> io::Result<StoredPoint> {
         // The volume may have been moved or removed meanwhile.
         self.open_live()?;
         // The draft stays until the job ends, because its cleanup would add to the outage.
-        self.draft.as_mut().ok_or_else(no_copy_error)?.keep(name, backup)
+        self.draft.as_mut().ok_or_else(no_copy_error)?.keep(name)
     }
 
     /// Runs a step of the return to `point`.

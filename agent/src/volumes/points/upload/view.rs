@@ -1,4 +1,4 @@
-//! Read-only overlay that shows the staged files of a backup above the volume.
+//! Read-only overlay that shows the stage of a backup above the volume.
 //!
 //! An overlay keeps the list of a directory while somebody has it open, and remembers the files that it has
 //! looked up. So the view does not show files that programs create later, and still shows those that they
@@ -103,7 +103,7 @@ impl Drop for View {
 }
 
 /// Opens a path below `root`, and follows no link.
-pub(super) fn open_below(root: &File, path: &[u8], flags: OFlags) -> io::Result<OwnedFd> {
+fn open_below(root: &File, path: &[u8], flags: OFlags) -> io::Result<OwnedFd> {
     let path = Path::new(".").join(OsStr::from_bytes(path));
     let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
     Ok(openat2(root, path, flags | OFlags::CLOEXEC, Mode::empty(), resolve)?)
