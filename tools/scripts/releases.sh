@@ -3,8 +3,8 @@
 
 # The last released version, and its feature level. build-previous builds its programs.
 # shellcheck disable=SC2034
-released_commit=b1792f816
-released_level=8
+released_commit=ed7807967
+released_level=9
 # A test on machines starts at this level, and its upgrade raises it. So it is the released level only if the source has a newer one.
 start_level=$released_level
 grep -q "Level = Level($((released_level + 1)));" "$root_dir/crates/cluster/src/level.rs" || start_level=$((released_level - 1))

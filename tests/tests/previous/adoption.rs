@@ -26,14 +26,14 @@ fn adopt(cluster: &Cluster, dockerd: &Dockerd) {
     assert_eq!(dockerd.run_line("ps --quiet"), "");
 }
 
-/// Writes `rows` on Wharf, and expects them in Docker after the way back. Returns the command's output.
-fn give_back(cluster: &Cluster, dockerd: &Dockerd, rows: &str) -> String {
+/// Writes `rows` on Wharf, and expects them in Docker after the way back.
+fn give_back(cluster: &Cluster, dockerd: &Dockerd, rows: &str) {
     write_file(cluster, "notes/notes", "/data/rows", rows);
     let printed = cluster.run_line("adopt --undo --yes");
+    assert!(!printed.contains("recorded only"), "the cluster does not know the adoption: {printed}");
     assert_eq!(dockerd.run_line("exec notes cat /data/rows"), rows);
     assert_eq!(dockerd.run_line("inspect --format {{.HostConfig.RestartPolicy.Name}} notes"), "always\n");
     assert_eq!(cluster.run_line("get services -o name"), "");
-    printed
 }
 
 #[test]
@@ -45,7 +45,7 @@ fn an_upgraded_cluster_gives_an_adopted_container_back_with_its_new_data() {
     upgrade_cluster(&mut cluster);
     assert_eq!(read_file(&cluster, "notes/notes", "/data/rows"), "docker");
     assert_eq!(list_containers(&cluster, &["notes/notes"]), containers, "the container was restarted");
-    assert!(give_back(&cluster, &dockerd, "wharf").contains("recorded only on a1"));
+    give_back(&cluster, &dockerd, "wharf");
 }
 
 #[test]
@@ -53,14 +53,10 @@ fn each_client_adopts_on_the_cluster_of_the_other_version() {
     let (mut cluster, dockerd) = start();
     cluster.use_programs(program_directory());
     adopt(&cluster, &dockerd);
-    assert!(give_back(&cluster, &dockerd, "new").contains("recorded only on a1"));
+    give_back(&cluster, &dockerd, "new");
 
     upgrade_cluster(&mut cluster);
     cluster.use_programs(find_previous());
     adopt(&cluster, &dockerd);
-    cluster.use_programs(program_directory());
-    let plan = cluster.run_line("adopt --undo --plan");
-    assert!(!plan.contains("recorded only"), "the cluster stores it also for the older client: {plan}");
-    cluster.use_programs(find_previous());
     give_back(&cluster, &dockerd, "old");
 }

@@ -56,7 +56,7 @@ fn new_defaults_restart_nothing_and_keep_the_data_of_an_image_volume() {
 }
 
 #[test]
-fn existing_data_gets_its_record_and_its_check_without_a_restart() {
+fn existing_data_keeps_its_record_and_its_check_without_a_restart() {
     let mut cluster = start_previous(1, 1);
     let image = import_busybox(&cluster, "1");
     let (path, away) = (cluster.path("uploads"), cluster.path("away"));

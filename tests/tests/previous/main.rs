@@ -5,6 +5,7 @@ mod adoption;
 mod agents;
 mod changes;
 mod client;
+mod copies;
 #[path = "../clusters/csi_drivers/driver.rs"]
 mod csi_driver;
 mod defaults;

@@ -52,7 +52,7 @@ pub fn upgrade_controllers(cluster: &mut Cluster) {
             |all| all.iter().all(|controller| controller.reachable),
         );
     }
-    // Below the newest level, the column LEVEL has a text such as "8 of 9".
+    // Below the newest level, the column LEVEL has a text such as "9 of 10".
     let read = || cluster.run_line("get controllers");
     wait_until("the feature level rises", TIMEOUT, read, |table| !table.contains(" of "));
 }

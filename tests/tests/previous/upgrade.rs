@@ -65,24 +65,11 @@ fn an_upgrade_keeps_containers_requests_data_and_output() {
     assert!(calls.0 > served && calls.1 == failed, "calls by name: {calls:?}, before: ({served}, {failed})");
     assert_eq!(list_containers(&cluster, &services), containers, "containers were restarted later");
 
-    expect_offer_of_backups(&cluster);
     office.expect_deployment(&cluster);
     expect_undo(&cluster);
     expect_handover(&cluster);
     ledger.expect_former_copy(&cluster);
     expect_restores(&mut cluster, &shop);
-}
-
-/// Checks that the repository of the previous programs gets nightly backups only on request.
-fn expect_offer_of_backups(cluster: &Cluster) {
-    let commands = ["wharf backup --volumes nightly", "wharf backup --volumes off"];
-    cluster.wait_for_output("status", &commands);
-    cluster.wait_for_output("status -o json", &["nightly-backups-off"]);
-    for command in commands {
-        cluster.run_line(command.trim_start_matches("wharf "));
-        let status = cluster.wait_for_output("status -o json", &[]);
-        assert!(!status.contains("nightly-backups-off"), "{status}");
-    }
 }
 
 fn wait_for_registry_standby(cluster: &Cluster) {

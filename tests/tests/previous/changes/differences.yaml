@@ -7,20 +7,4 @@
 #   expect:               # as in script.yaml; a fact of a task or a volume holds until a later step changes it
 #     replaced: shop/db.1 shop/web.1
 #     shop/db.1: {image: v2}
-- step: a pipeline pushes under the same tag, and applies
-  reason: an image that was pushed to the cluster's registry follows its tag, also with a volume
-  expect:
-    replaced: shop/db.1 shop/web.1
-    shop/db.1: {image: v2}
-
-- step: the pipeline asks for the newest images
-  reason: the database has the newest image already
-  expect: {replaced: ""}
-
-- step: the script undoes the failed apply
-  reason: the previous version runs, which is what the undo asks for
-  expect: {exit: 0}
-
-- step: the status after the failed apply
-  reason: the undo has accepted the rollback
-  expect: {exit: 0}
+[]

@@ -1,9 +1,10 @@
 //! The cluster's repository: the registry's section, and the backups of volumes.
 
-use crate::fixtures::{restore_state, start_cluster, unpack_repository};
+use crate::fixtures::{TIMEOUT, restore_state, start_cluster, unpack_repository};
 use std::{fs, process::Command};
 use wharf_cluster::backup::{REGISTRY_TAG, Section, format_backup_owner, parse_backup_owner};
 use wharf_identity::RepositoryKey;
+use wharf_tests::{Cluster, wait_until};
 
 /// Key that the client derives from the repository's password.
 const KEY: [u8; 32] = [
@@ -30,6 +31,24 @@ fn the_state_and_the_registry_return_from_the_repository() {
     // This reads and verifies each blob.
     cluster.run_line(&format!("image save idle:1 -o {}", cluster.path("idle.tar")));
     assert!(cluster.run_line("registry user ls").contains("builder"));
+    expect_offer_of_backups(&cluster);
+}
+
+/// Checks that a repository from before nightly backups gets them only on request. `status` exits with 1,
+/// because the cluster is silent.
+fn expect_offer_of_backups(cluster: &Cluster) {
+    let read_status =
+        || String::from_utf8(cluster.run(&["status", "-o", "json"]).stdout).expect("it is text");
+    let is_offered = |status: &String| status.contains("nightly-backups-off");
+    wait_until("nightly backups are offered", TIMEOUT, read_status, is_offered);
+    let notices = String::from_utf8(cluster.run(&["status"]).stderr).expect("it is text");
+    for command in ["backup --volumes nightly", "backup --volumes off"] {
+        assert!(notices.contains(&format!("wharf {command}")), "{notices}");
+        cluster.run_line(command);
+        wait_until("the offer ends", TIMEOUT, read_status, |status| {
+            status.contains("problems") && !is_offered(status)
+        });
+    }
 }
 
 #[test]
