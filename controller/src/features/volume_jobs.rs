@@ -36,6 +36,7 @@ mod capture;
 mod conflicts;
 mod csi;
 mod csi_record;
+mod former_names;
 mod handover;
 mod inner_volumes;
 mod job;
@@ -129,7 +130,11 @@ pub(crate) async fn run_request(job: Job, volumes: Vec<JobVolume>, request: Volu
         Some(What::RestoreSnapshot(name)) => restore::restore(&job, &volumes, Origin::Snapshot(name)).boxed(),
         Some(What::CreateBackup(_)) => backups::create_by_hand(&job, &volumes, &request).boxed(),
         Some(What::ListBackups(_)) => repositories::list(&job, &volumes).boxed(),
-        Some(What::RestoreBackup(id)) => restore::restore(&job, &volumes, Origin::Backup(id)).boxed(),
+        Some(What::RestoreBackup(id)) => async {
+            let volumes = Box::pin(former_names::locate(&job, &volumes, id)).await?;
+            Box::pin(restore::restore(&job, &volumes, Origin::Backup(id))).await
+        }
+        .boxed(),
         Some(What::RemoveBackup(id)) => repositories::remove(&job, &volumes, id).boxed(),
         Some(What::CheckRepository(_)) => repositories::check(&job, &volumes).boxed(),
         Some(What::ResolveConflicts(choice)) => conflicts::resolve(&job, &volumes, *choice).boxed(),

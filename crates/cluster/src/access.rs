@@ -22,6 +22,7 @@ mod commands;
 mod connections;
 mod containers;
 mod followed_tags;
+mod foreign_volumes;
 mod forward_auth;
 mod grants;
 mod hidden_names;
@@ -56,6 +57,7 @@ pub use connections::{Reach, check_connection, suggest_connection_permit};
 pub use containers::check_entry;
 pub(crate) use followed_tags::are_updates_guarded;
 pub use followed_tags::{check_source_images, describe_exposed_images};
+pub(crate) use foreign_volumes::check_foreign_volumes;
 pub(crate) use forward_auth::{find_host, is_of_admin, list_host_names, would_be_asked};
 pub use hidden_names::hide_foreign_names;
 pub(crate) use images::is_pushed_to_cluster;
@@ -67,7 +69,7 @@ pub use metadata::{MetadataService, list_metadata_services};
 pub use missing_permits::{check_build_permits, list_missing_permits};
 pub use objects::{Subject, check_backup_policy, label_with_stack, share_declared_networks};
 pub(crate) use objects::{
-    check_adopted_volumes, check_existing_ids, check_network, check_volume, to_backup_privilege,
+    check_existing_ids, check_network, check_volume, has_other_users, to_backup_privilege,
 };
 pub(crate) use permits::is_permitted;
 pub use permits::{check_privilege, is_permitted_for};

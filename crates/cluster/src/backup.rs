@@ -37,7 +37,8 @@ pub use labels::{
 pub use legacy::find_due_checks;
 pub use node_paths::{check_backup_permit, check_path_permit, check_scheduled_path, has_other_writer};
 pub use origin::{
-    StoredBackup, format_backup_owner, list_cluster_names, list_inherited_names, parse_backup_owner,
+    StoredBackup, describe_backup_owner, format_backup_owner, list_cluster_names, list_inherited_names,
+    list_latest_candidates, parse_backup_owner,
 };
 pub use points::{VolumePoint, list_volume_points};
 pub use repository::Repository;

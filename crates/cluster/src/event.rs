@@ -258,7 +258,7 @@ pub enum Event {
     StandInCreated { name: Arc<str> },
     /// A node has found why the default backups leave out a host path, or no such reason. (Since feature
     /// level 9.)
-    PathMeasured { path: Arc<str>, omission: String },
+    PathMeasured { path: Arc<str>, node: NodeId, omission: String },
     /// Work with a volume that outlives a leader has begun or ended.
     UnfinishedWorkChanged { name: Arc<str>, work: Option<Arc<crate::model::UnfinishedWork>> },
     /// A repository has got a backup of a volume.

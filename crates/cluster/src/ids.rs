@@ -73,6 +73,10 @@ id!(
     TaskId
 );
 id!(
+    /// Id of a volume. Unlike its name, no other volume ever has it. (Since feature level 10.)
+    VolumeId
+);
+id!(
     /// Id of a controller, also used as its Raft id.
     ControllerId
 );

@@ -114,7 +114,7 @@ pub use volumes::{copies::KnownCopy, users::VolumeUsers};
 use crate::{
     command::{Command, Envelope},
     event::Event,
-    ids::{ControllerId, NodeId, ServiceId, TaskId, Timestamp},
+    ids::{ControllerId, NodeId, ServiceId, TaskId, Timestamp, VolumeId},
     level::Level,
     model::{
         CertificateHolder, ClusterInfo, Controller, DirectoryKey, FileKind, FileVersion, HolderRole,
@@ -182,6 +182,8 @@ pub struct State {
     responses: StoredResponses,
     /// Next id. Ids are never reused.
     next_id: u64,
+    /// Highest id that a volume has got. (Since feature level 10.)
+    last_volume_id: Option<VolumeId>,
     /// Latest time of all commands.
     now: Timestamp,
 

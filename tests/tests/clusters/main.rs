@@ -103,6 +103,7 @@ mod releases;
 mod removed_nodes;
 mod restic_confinement;
 mod restore_points;
+mod reused_names;
 mod rootless;
 mod route_limits;
 mod route_sources;

@@ -19,8 +19,7 @@ use super::{
     rounds::is_fresh,
 };
 use wharf_cluster::{
-    access::Subject,
-    backup::{CommandTime, find_commands, format_backup_owner, list_cluster_names},
+    backup::{CommandTime, describe_backup_owner, find_commands, list_cluster_names},
     ids::Timestamp,
     model::CopyMode,
 };
@@ -243,14 +242,12 @@ async fn upload_one(job: &Job, open: &mut OpenVolume<'_>, at: Timestamp) -> Resu
     job.send_note(format!("storing {} in {}", volume.name, volume.locate_repository()?));
     let state = job.core.published.state();
     check_not_paused(&state, volume)?;
+    let known = volume.find_record(&state).with_context(|| format!("volume {} was removed", volume.name))?;
     let request = UploadBackup {
         // The first name is the current one. A restored cluster has had others.
         cluster: list_cluster_names(&state).into_iter().next().unwrap_or_default(),
         at: at.0,
-        stack: format_backup_owner(
-            Subject::Volume(&volume.name).find_owner(&state).unwrap_or_default(),
-            state.volume(&volume.name).and_then(|known| known.spec.find_node_path()),
-        ),
+        stack: describe_backup_owner(known),
         // Only a job that a user has started has rights.
         by_hand: job.rights.is_some(),
         // The result of each backup is in the log, so the next backup has a higher index.

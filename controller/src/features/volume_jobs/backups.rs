@@ -122,7 +122,9 @@ impl Results<'_> {
     async fn add(&mut self, volume: &JobVolume, result: Result<BackupResult>) {
         let result = result.unwrap_or_else(|reason| describe_failure(self.job, &reason));
         let repository = volume.locate_repository().unwrap_or_default();
-        record(self.job, &volume.name, self.due, result.clone(), &repository).await;
+        if volume.find_record(&self.job.core.published.state()).is_some() {
+            record(self.job, &volume.name, self.due, result.clone(), &repository).await;
+        }
         self.by_volume.insert(volume.name.clone(), result);
     }
 }

@@ -188,7 +188,7 @@ impl Job {
 
     pub(super) fn send_copies(&self, mut copies: Vec<SavedCopy>) {
         for copy in &mut copies {
-            copy.stack = wharf_cluster::backup::parse_backup_owner(&copy.stack).0;
+            copy.stack = wharf_cluster::backup::StoredBackup::with_owner(&copy.stack).stack;
         }
         self.send(Ok(VolumeJobProgress { copies, ..Default::default() }));
     }

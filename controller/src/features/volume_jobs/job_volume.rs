@@ -16,7 +16,7 @@ use wharf_cluster::{
         find_backup_policy,
     },
     command::Command,
-    ids::NodeId,
+    ids::{NodeId, VolumeId},
     model::{BackupPolicy, ClusterRepository, CopyMode, RUN_STACK, Volume},
     state::State,
 };
@@ -26,6 +26,8 @@ use wharf_proto::v1::{OpenRepository, volume_step::Step};
 #[derive(Clone)]
 pub(crate) struct JobVolume {
     pub(crate) name: String,
+    /// Id of the volume. A job can wait for so long that another volume gets the name.
+    pub(crate) id: Option<VolumeId>,
     /// True for the volume of a CSI driver, for which `node` and `node_name` have no meaning.
     pub(crate) is_csi: bool,
     pub(crate) node: NodeId,
@@ -33,6 +35,8 @@ pub(crate) struct JobVolume {
     /// Name under which backups are looked up. It differs from `name` if the backups of another volume are
     /// listed or restored.
     pub(crate) source: String,
+    /// Present if the job reads the backups that `source` has made under this earlier name.
+    pub(crate) former_name: Option<Arc<str>>,
     pub(crate) policy: Option<Arc<BackupPolicy>>,
     /// True if `policy` is the policy of the request, and not the policy of a stack.
     pub(crate) is_policy_requested: bool,
@@ -110,7 +114,7 @@ impl JobVolume {
 
     pub(super) fn new(state: &State, volume: &Volume, node: NodeId) -> Self {
         let policy = find_backup_policy(state, volume).or_else(|| volume.spec.find_wanted_backup().cloned());
-        JobVolume::with_policy(state, volume.name.to_string(), policy, node)
+        JobVolume { id: volume.id, ..JobVolume::with_policy(state, volume.name.to_string(), policy, node) }
     }
 
     /// Returns a stand-in that does not exist, for a job that only lists its backups.
@@ -129,7 +133,9 @@ impl JobVolume {
             .unwrap_or_else(|| choose_copy_mode(state, &name));
         JobVolume {
             source: name.clone(),
+            former_name: None,
             name,
+            id: None,
             is_csi: false,
             node,
             node_name: state.node_name(node),
@@ -145,17 +151,32 @@ impl JobVolume {
         }
     }
 
-    /// Fails if the volume was moved or removed since the start of the job.
-    pub(super) fn check_is_on_node(&self, state: &State) -> Result<()> {
+    /// Returns the record of the volume, unless it was removed since the start of the job.
+    pub(super) fn find_record<'a>(&self, state: &'a State) -> Option<&'a Arc<Volume>> {
+        state.volume(&self.name).filter(|volume| self.id.is_none() || volume.id == self.id)
+    }
+
+    /// Returns the name under which the repository has the backups that the job reads.
+    pub(super) fn get_stored_name(&self) -> &str {
+        self.former_name.as_deref().unwrap_or(&self.source)
+    }
+
+    /// Fails if the volume was moved or removed since the start of the job, or if its node still has the data
+    /// of an earlier volume with its name.
+    pub(crate) fn check_is_on_node(&self, state: &State) -> Result<()> {
+        if self.former_stack.is_some() {
+            return Ok(());
+        }
+        let JobVolume { name, node_name, .. } = self;
         let is_in_place =
             |volume: &Volume| self.is_csi || self.is_elsewhere || volume.data.list_homes().eq([self.node]);
-        if self.former_stack.is_some()
-            || state.volume(&self.name).is_some_and(|volume| !volume.removing && is_in_place(volume))
-        {
-            Ok(())
-        } else {
-            Err(anyhow!("volume {} is no longer on {}; try again", self.name, self.node_name))
+        if !self.find_record(state).is_some_and(|volume| !volume.removing && is_in_place(volume)) {
+            bail!("volume {name} is no longer on {node_name}; try again");
         }
+        if state.node(self.node).is_some_and(|node| node.volumes.awaits_removal(name)) {
+            bail!("node {node_name} is still deleting older data of volume {name}; try again later");
+        }
+        Ok(())
     }
 
     /// Returns the command which declares that the job's node has the right data of the volume.
@@ -198,7 +219,7 @@ impl JobVolume {
     /// Returns the location of the restic repository that the job opens.
     pub(super) fn locate_repository(&self) -> Result<String> {
         Ok(match self.find_cluster_repository()? {
-            Some(repository) => Section::Volume(&self.source).locate(&repository.policy.repository),
+            Some(repository) => Section::Volume(self.get_stored_name()).locate(&repository.policy.repository),
             None => self.find_policy()?.repository.clone(),
         })
     }
@@ -300,9 +321,12 @@ impl JobVolume {
             Ok((purpose.clone(), core.vault.read_secret(&state, name)?.into()))
         };
         let request = match self.find_cluster_repository()? {
-            Some(repository) => {
-                core.vault.unlock_section(&state, repository, Section::Volume(&self.source), self.node)?
-            }
+            Some(repository) => core.vault.unlock_section(
+                &state,
+                repository,
+                Section::Volume(self.get_stored_name()),
+                self.node,
+            )?,
             None => OpenRepository {
                 repository: policy.repository.clone(),
                 secrets: policy.secrets.iter().map(read).collect::<Result<_>>()?,

@@ -8,6 +8,7 @@ use tokio::sync::mpsc;
 use super::{
     Job, JobVolume, RunningJobs,
     agent_job::{AgentJob, find_step_failure},
+    former_names,
     repositories::Access,
     restore::{choose_backups, open_backups},
     running::LIST,
@@ -41,6 +42,7 @@ pub(crate) async fn locate_backup(
     // A copy has no way to show the notes of a job.
     let (client, _notes) = mpsc::unbounded_channel();
     let job = Job::new(call.core.clone(), sessions.clone(), running, Some((client, call.rights().clone())));
+    let volume = Box::pin(former_names::locate_one(&job, &volume, wanted)).await?;
     let (_, backups) = open_backups(&job, &volume, wanted).await?;
     let chosen = choose_backups(&[(name, backups)], wanted, &list_cluster_names(&state))?;
     match (chosen.into_iter().next(), volume.open_repository(&call.core, Some(call.rights()), Access::Read)?)

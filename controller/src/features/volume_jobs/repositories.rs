@@ -6,14 +6,15 @@ use anyhow::{Context, Error, Result, anyhow, bail};
 use super::{
     Job, JobVolume,
     agent_job::{AgentJob, describe_missing_repository, find_step_failure, is_disconnection},
+    former_names,
     restore::format_time,
 };
 use wharf_cluster::{
     access::Action,
     backup::{
         StoredBackup, check_backup_permit, find_backup_policy, find_default_start, find_expired,
-        is_repository_known, list_cluster_names, list_inherited_names, list_volume_points,
-        parse_backup_owner,
+        is_repository_known, list_cluster_names, list_inherited_names, list_latest_candidates,
+        list_volume_points,
     },
     command::Command,
     ids::Timestamp,
@@ -77,16 +78,24 @@ pub(super) async fn read_list(
     volume: &JobVolume,
     action: Action,
 ) -> Result<Vec<SavedCopy>> {
-    let mut copies = match agent.run(Step::ListBackups(volume.source.clone())).await {
+    let mut copies = match agent.run(Step::ListBackups(volume.get_stored_name().to_owned())).await {
         Ok(reply) => reply.copies,
         Err(error) if find_step_failure(&error) == StepFailure::NoRepository => {
             return Err(describe_missing_repository(explain_absence(job, volume)?));
         }
         Err(error) => return Err(error),
     };
+    let state = job.core.published.state();
+    if let Some(name) = &volume.former_name {
+        // Other volumes may have had that name before and since.
+        let source = state.volume(&volume.source);
+        copies.retain(|copy| source.is_some_and(|source| convert(copy).is_of(&state, source, name)));
+        for copy in &mut copies {
+            copy.volume.clone_from(&volume.source);
+        }
+    }
     if let Some(rights) = &job.rights {
-        let state = job.core.published.state();
-        copies.retain(|copy| convert(copy).is_allowed(&state, rights, action, &volume.source));
+        copies.retain(|copy| convert(copy).is_allowed(&state, rights, action, volume.get_stored_name()));
         if action == Action::Deploy && !rights.is_admin() {
             let check = |copy: &SavedCopy| check_backup_permit(&state, &convert(copy), &volume.source);
             if let Some(refusal) = copies.iter().find_map(|copy| check(copy).err()) {
@@ -101,9 +110,19 @@ pub(super) async fn read_list(
     Ok(copies)
 }
 
+/// Leaves those of a volume's `copies` that a user can mean by the latest backup.
+pub(super) fn keep_latest_candidates(job: &Job, volume: &JobVolume, copies: &mut Vec<SavedCopy>) {
+    let state = job.core.published.state();
+    let Some(source) = state.volume(&volume.source) else { return };
+    let backups = Vec::from_iter(copies.iter().map(convert));
+    let candidates = list_latest_candidates(&state, source, volume.get_stored_name(), &backups);
+    copies.retain(|copy| candidates.contains(&copy.id.as_str()));
+}
+
 /// Returns whether the repository of a volume may be missing because only its first backup creates it.
 fn awaits_first_backup(job: &Job, volume: &JobVolume) -> bool {
     !volume.is_policy_requested
+        && volume.former_name.is_none()
         && volume.source == volume.name
         && choose_access(job, volume) == Access::Create
 }
@@ -124,20 +143,27 @@ fn explain_absence(job: &Job, volume: &JobVolume) -> Result<String> {
 
 pub(super) fn convert(copy: &SavedCopy) -> StoredBackup {
     let SavedCopy { volume: _, id, created, cluster, stack, by_hand, number: _ } = copy.clone();
-    let (stack, node_path) = parse_backup_owner(&stack);
-    StoredBackup { id, at: Timestamp(created), cluster, stack, by_hand, node_path }
+    StoredBackup { id, at: Timestamp(created), cluster, by_hand, ..StoredBackup::with_owner(&stack) }
 }
 
 pub(super) async fn list(job: &Job, volumes: &[JobVolume]) -> Result<()> {
     for volume in volumes {
+        let mut copies = Vec::new();
+        for (_, found) in former_names::list_backups(job, volume, Action::Read).await? {
+            copies.extend(found);
+        }
         let mut agent = open(job, volume, Access::Read).await?;
+        let may_be_missing = !copies.is_empty() && volume.source != volume.name;
         let is_empty = |error: &Error| {
-            find_step_failure(error) == StepFailure::NoRepository && awaits_first_backup(job, volume)
+            find_step_failure(error) == StepFailure::NoRepository
+                && (may_be_missing || awaits_first_backup(job, volume))
         };
         match read_list(job, &mut agent, volume, Action::Read).await {
             Err(error) if is_empty(&error) => {}
-            listed => job.send_copies(listed?),
+            listed => copies.extend(listed?),
         }
+        copies.sort_by_key(|copy| copy.created);
+        job.send_copies(copies);
     }
     Ok(())
 }
@@ -163,7 +189,7 @@ pub(super) async fn delete_expired(job: &Job, agent: &mut AgentJob, volume: &Job
         let state = job.core.published.state();
         // Delete nothing if the policy has changed since the start of the job, or if the volume's data was
         // replaced meanwhile, which pauses its backups.
-        let Some(current) = state.volume(&volume.name).filter(|found| {
+        let Some(current) = volume.find_record(&state).filter(|found| {
             !found.backups.paused
                 && !found.data.is_missing()
                 && find_backup_policy(&state, found).as_deref() == Some(policy)
@@ -175,7 +201,7 @@ pub(super) async fn delete_expired(job: &Job, agent: &mut AgentJob, volume: &Job
         let inherited = list_inherited_names(&state, policy, &backups, now);
         let own = backups.iter().filter(|backup| {
             backup.is_own(&state, current)
-                || (inherited.contains(&backup.cluster) && backup.is_since_creation(current))
+                || (inherited.contains(&backup.cluster) && backup.is_of(&state, current, &current.name))
         });
         // Repositories store whole seconds.
         let start = find_default_start(&state, current).unwrap_or_default().0 / 1_000;
@@ -250,6 +276,7 @@ pub(super) async fn delete_expired_in_section(
 
 /// Deletes the backup with this id.
 pub(super) async fn remove(job: &Job, volumes: &[JobVolume], id: &str) -> Result<()> {
+    let volumes = &Box::pin(former_names::locate(job, volumes, id)).await?;
     job.lock_resources(volumes.iter().filter_map(JobVolume::find_repository_resource).collect()).await;
     for volume in volumes {
         Box::pin(check_first_backup(job, volume)).await?;

@@ -43,7 +43,7 @@ use wharf_cluster::{
 use wharf_proto::v1::{NoArguments, SavedCopy, volume_step::Step};
 
 /// Word for the newest backup.
-const LATEST: &str = "latest";
+pub(super) const LATEST: &str = "latest";
 /// Time for the scheduler to place the tasks that have waited for a lost volume.
 const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -403,6 +403,7 @@ pub(super) async fn open_backups(
     let state = job.core.published.state();
     let last_good = state.volume(&volume.source).and_then(|known| known.backups.last_good.as_ref());
     if wanted == LATEST {
+        repositories::keep_latest_candidates(job, volume, &mut backups);
         let id = last_good.and_then(|backup| backup.id.as_deref());
         let cluster = list_cluster_names(&state).into_iter().next().unwrap_or_default();
         drop_misdated(&mut backups, id, &cluster, job.core.proposer.now().0);

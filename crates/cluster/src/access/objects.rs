@@ -219,7 +219,7 @@ impl<'a> Subject<'a> {
         privileges.unwrap_or_default()
     }
 
-    fn explain(self, reason: &str) -> Refusal {
+    pub(super) fn explain(self, reason: &str) -> Refusal {
         let (kind, name) = self.get_kind_and_name();
         Refusal::new(format!("{kind} {name}: {reason}"))
     }
@@ -403,7 +403,7 @@ pub(crate) fn check_network(
 }
 
 /// Returns whether an account may deploy the stack `owner`, but not `stack`.
-fn has_other_users(state: &State, owner: &str, stack: &str) -> bool {
+pub(crate) fn has_other_users(state: &State, owner: &str, stack: &str) -> bool {
     let records = state.access_records(AccessKind::Account);
     let mut all_rights = records.filter_map(|record| match &record.value {
         AccessValue::Account(account) => Some(Rights::of_account(state, account)),
@@ -434,27 +434,6 @@ pub fn share_declared_networks(
         }
     }
     shared
-}
-
-/// Checks that an admin's stack does not adopt, by its name, an existing volume that the users of another
-/// stack can read. These users may have created the volume to get at the data. If there are no such users,
-/// two stacks can share a volume by declaring the same name.
-pub(crate) fn check_adopted_volumes(state: &State, spec: &StackSpec) -> Result<(), Refusal> {
-    let is_new =
-        |name: &&String| state.stack(&spec.name).is_none_or(|stack| !stack.volumes.contains_key(*name));
-    let declared_names = spec.volumes.iter().filter(|(_, volume)| !volume.external).map(|(name, _)| name);
-    for name in declared_names.filter(is_new) {
-        let volume = Subject::Volume(name);
-        if let Some(owner) = volume
-            .find_owner(state)
-            .filter(|owner| *owner != spec.name && has_other_users(state, owner, &spec.name))
-        {
-            return Err(volume.explain(&format!(
-                "it exists already, and the users of stack {owner} can read it: choose another name, or declare it with external: true"
-            )));
-        }
-    }
-    Ok(())
 }
 
 /// Checks the volumes that adopt existing storage of a CSI driver by its id (`x-wharf-id`). No other volume

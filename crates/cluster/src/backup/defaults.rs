@@ -5,7 +5,7 @@
 //! The backups of an admin's service outlast its later authors: they save no other volume or path, and a
 //! user still needs the permit to make, list or restore one.
 
-use super::{check_path_permit, host_paths::list_path_writers};
+use super::{check_path_permit, host_paths::list_path_writers, legacy::list_path_homes};
 use crate::{
     access::{find_volume_owner, is_permitted, to_backup_privilege},
     ids::{NodeId, Timestamp},
@@ -26,8 +26,8 @@ pub(crate) enum Omission {
     Storage,
     /// It is a directory of the node, which may be far larger than the repository.
     NodePath,
-    /// It is a host path that its node has found unfit, for the reason in its record.
-    Measured,
+    /// It is a host path that this node has found unfit, for the reason in its record.
+    Measured(NodeId),
     /// It is a host path that ties no slot to a node of the cluster.
     NoHome,
     /// The agent of this node cannot measure a host path.
@@ -170,27 +170,34 @@ pub(crate) fn assess_coverage(state: &State, volume: &Volume) -> Coverage {
     if list_writing_services(state, volume).is_empty() {
         return Coverage::Unconcerned;
     }
-    let path = volume.find_represented_path().and_then(|path| state.find_data(&DataId::parse(path)));
+    let data = volume.find_represented_path().map(DataId::parse);
+    let path = data.as_ref().and_then(|data| state.find_data(data));
+    let homes = match &data {
+        Some(data) => list_path_homes(state, find_volume_owner(volume), data.as_str()),
+        None => volume.data.list_homes().collect(),
+    };
     // A stand-in says nothing about a path that has gone to another node, until it has followed.
-    if volume.backups.is_stand_in && !volume.data.list_homes().any(|id| path.is_some_and(|own| own.is_on(id)))
+    if volume.backups.is_stand_in
+        && (path.is_none() || !volume.data.list_homes().any(|id| homes.contains(&id)))
     {
         return Coverage::Unconcerned;
     }
+    let is_unfit = |node: &NodeId| path.is_some_and(|record| record.find_backup_omission(*node).is_some());
     // The permits for declared backups were checked with the file.
     let is_allowed = is_declared || volume.backups.is_chosen_by_admin || has_admin_writer(state, volume);
     let is_untrusted = |node: &NodeId| state.node(*node).is_some_and(|node| !state.is_trusted(node));
     let privilege = to_backup_privilege(&BackupPolicy::default());
     let omission = if !volume.spec.can_be_copied() {
         Omission::Storage
-    } else if path.is_some_and(|record| record.find_backup_omission().is_some()) {
-        Omission::Measured
+    } else if let Some(node) = volume.data.list_homes().find(is_unfit) {
+        Omission::Measured(node)
     } else if !is_declared
         && path.is_none()
         && volume.spec.find_node_path().is_some()
         && volume.find_origin().is_none()
     {
         Omission::NodePath
-    } else if path.unwrap_or(&volume.data).count_homes() > 1 {
+    } else if homes.len() > 1 {
         Omission::SeveralNodes
     } else if let Some(node) = volume.data.list_homes().find(is_untrusted) {
         Omission::Untrusted(node)

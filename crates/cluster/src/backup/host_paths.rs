@@ -4,7 +4,7 @@
 //! with `o: bind` that no file declares. So it has the backups, restores and permits of such a volume, while
 //! the services keep their bind mounts.
 
-use super::{Coverage, Omission, assess_coverage, find_backup_policy};
+use super::{Coverage, Omission, assess_coverage, find_backup_policy, legacy::list_path_homes};
 use crate::{
     access::{Privilege, is_permitted, to_backup_privilege},
     ids::NodeId,
@@ -92,9 +92,11 @@ pub(crate) fn list_omitted_paths(state: &State) -> Vec<(Arc<str>, &Service, Omis
         if usage.stand_in.is_some_and(|volume| assess_coverage(state, volume) != Coverage::Unconcerned) {
             continue;
         }
-        let measured = usage.record.find_backup_omission().map(|_| Omission::Measured);
-        if let Some((writer, omission)) = usage.writers.first().zip(usage.find_node(state).err().or(measured))
-        {
+        let omission = match usage.find_node(state) {
+            Ok(node) => usage.record.find_backup_omission(node).map(|_| Omission::Measured(node)),
+            Err(omission) => Some(omission),
+        };
+        if let Some((writer, omission)) = usage.writers.first().zip(omission) {
             omitted.push((usage.path.clone(), *writer, omission));
         }
     }
@@ -167,10 +169,11 @@ fn has_varying_path(service: &Service) -> bool {
 impl Usage<'_> {
     /// Returns the node that has to measure the path, or why no size would give it backups.
     fn find_node(&self, state: &State) -> Result<NodeId, Omission> {
-        if self.record.count_homes() > 1 {
+        let homes = list_path_homes(state, &self.stack, &self.path);
+        if homes.len() > 1 {
             return Err(Omission::SeveralNodes);
         }
-        let id = self.record.list_homes().next().ok_or(Omission::NoHome)?;
+        let id = *homes.first().ok_or(Omission::NoHome)?;
         // The data of a node that has left the cluster is a problem of its own.
         let node = state.node(id).ok_or(Omission::NoHome)?;
         let is_allowed = self.stand_in.is_some_and(|volume| volume.backups.is_chosen_by_admin)

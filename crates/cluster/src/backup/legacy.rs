@@ -1,13 +1,18 @@
-//! Backups below feature level 6: they do not name their stack, and their repositories are not checked.
+//! Backups of older feature levels. Below level 10, they do not name their volume, and a path has the same
+//! homes for all stacks. Below level 6, they do not name their stack, and their repositories are not checked.
 
-use super::checks::{self, DueCheck};
+use super::{
+    StoredBackup,
+    checks::{self, DueCheck},
+};
 use crate::{
     access::{Action, Rights},
-    ids::Timestamp,
+    ids::{NodeId, Timestamp},
     level::Level,
-    model::RUN_STACK,
+    model::{DataId, DataRecord, RUN_STACK, Volume, find_volume_owner},
     state::State,
 };
+use std::collections::BTreeSet;
 
 /// Returns the checks of repositories that are due, if the cluster can record their results.
 #[must_use]
@@ -24,4 +29,20 @@ pub(super) fn is_backup_allowed(rights: &Rights, action: Action, volume: &str) -
         Some(_) => stacks.all(|stack| rights.allows(action, stack)),
         None => rights.allows(action, RUN_STACK),
     }
+}
+
+/// Returns whether a backup without an id, which is stored under `name`, is of this volume. The volume must
+/// have had that name from the start, and have the same stack. Repositories store whole seconds.
+pub(super) fn is_backup_of(backup: &StoredBackup, volume: &Volume, name: &str) -> bool {
+    **volume.former_names.first().unwrap_or(&volume.name) == *name
+        && (backup.stack.is_empty() || backup.stack == find_volume_owner(volume))
+        && backup.at.0 / 1_000 >= volume.created.0 / 1_000
+}
+
+/// Returns the nodes on which the backups of `stack` look for a normalized path.
+pub(super) fn list_path_homes(state: &State, stack: &str, path: &str) -> BTreeSet<NodeId> {
+    if state.level() >= Level::DATA_IDENTITIES {
+        return state.list_path_homes(stack, path);
+    }
+    state.find_data(&DataId::parse(path)).into_iter().flat_map(DataRecord::list_homes).collect()
 }

@@ -19,16 +19,18 @@ pub struct VolumePoint<'a> {
     pub node: NodeId,
 }
 
-/// Returns the points of a volume that are kept, or are being taken.
+/// Returns the points of the volume that has this name now, if they are kept or are being taken.
 #[must_use]
 pub fn list_volume_points<'a>(state: &'a State, name: &str) -> Vec<VolumePoint<'a>> {
     let data = DataId::Volume(name.into());
+    let id = state.find_volume_id(&data);
     let mut found = Vec::new();
     for stack in state.stacks() {
         for (release, point) in
             stack.list_points().filter(|(_, point)| point.is_kept() || point.is_in_progress())
         {
-            let nodes = point.data.iter().filter(|entry| entry.data == data).map(|entry| entry.node);
+            let parts = point.data.iter().filter(|entry| entry.data == data && entry.volume == id);
+            let nodes = parts.map(|entry| entry.node);
             let (stack, release) = (stack.name.as_str(), release.number);
             found.extend(nodes.map(|node| VolumePoint { stack, release, point, node }));
         }

@@ -3,7 +3,7 @@
 
 use super::derive_events;
 use crate::{
-    access::{Refusal, Rights, User, check_usage},
+    access::{Refusal, Rights, User, check_foreign_volumes, check_usage},
     command::Command,
     model::Service,
     state::State,
@@ -20,9 +20,11 @@ pub(crate) fn check_as_authors(state: &State, service: &Service, command: &Comma
 /// Checks that a caller with these rights may propose a command.
 ///
 /// # Errors
-/// When the caller lacks a role, or its stack lacks a permit.
+/// When the caller lacks a role, or its stack lacks a permit. When the command would put the data of a stack
+/// into a volume that the users of another stack can read.
 pub fn check_command(state: &State, rights: &Rights, command: &Command) -> Result<(), Refusal> {
-    command.find_handler().check(User { state, rights })
+    command.find_handler().check(User { state, rights })?;
+    check_foreign_volumes(state, command)
 }
 
 /// Checks a command against all quotas. A change that uses no more than before is allowed, also above a

@@ -191,6 +191,13 @@ fn remove_everywhere(state: &State, volume: &Volume, record: VolumeRecord) -> Ve
         events.extend(unreported.into_iter().map(request_deletion));
         events.push(Event::VolumeRemoving { name: name() });
     }
+    // Restore points stay on their node when a volume moves. A node that is away deletes them when it is back.
+    if volume.spec.can_be_copied() {
+        let former = volume.former_homes.iter().filter_map(|id| state.node(*id));
+        let others =
+            former.filter(|node| !volume.data.is_on(node.id) && !node.volumes.has_data_of(&volume.name));
+        events.extend(others.map(|node| request_deletion(node.id)));
+    }
     events
 }
 

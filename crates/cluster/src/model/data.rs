@@ -161,6 +161,9 @@ struct NodeCopy {
     /// Standby copies, former copies and snapshots. `State::list_copies` compares them.
     #[serde(skip_serializing_if = "is_default")]
     reported: Vec<VolumeCopy>,
+    /// See [`DataRecord::find_backup_omission`]. (Since feature level 10.)
+    #[serde(skip_serializing_if = "is_default")]
+    backup_omission: String,
 }
 
 impl NodeCopy {
@@ -204,7 +207,7 @@ pub struct DataRecord {
     /// See [`DataRecord::find_project_outline`].
     #[serde(skip_serializing_if = "is_default")]
     project_outline: Blob,
-    /// See [`DataRecord::find_backup_omission`].
+    /// Below feature level 10: the result of [`DataRecord::find_backup_omission`] for all nodes.
     #[serde(skip_serializing_if = "is_default")]
     backup_omission: String,
 }
@@ -236,10 +239,11 @@ impl DataRecord {
         self.copies.get(&node)?.find_home_name()
     }
 
-    /// Returns why the node of a host path has found it unfit for the default backups, for users.
+    /// Returns why `node` has found a host path unfit for the default backups, for users.
     #[must_use]
-    pub fn find_backup_omission(&self) -> Option<&str> {
-        Some(self.backup_omission.as_str()).filter(|text| !text.is_empty())
+    pub fn find_backup_omission(&self, node: NodeId) -> Option<&str> {
+        let own = self.copies.get(&node).map(|copy| &copy.backup_omission);
+        own.into_iter().chain([&self.backup_omission]).map(String::as_str).find(|text| !text.is_empty())
     }
 
     /// Returns the number of homes.
@@ -465,8 +469,8 @@ impl DataRecord {
     }
 
     /// Stores the result of [`DataRecord::find_backup_omission`]. An empty text removes it.
-    pub(crate) fn set_backup_omission(&mut self, omission: &str) {
-        omission.clone_into(&mut self.backup_omission);
+    pub(crate) fn set_backup_omission(&mut self, node: NodeId, omission: &str) {
+        self.change_copy(node, |copy| omission.clone_into(&mut copy.backup_omission));
     }
 
     /// Dismisses a notice, or lets it appear again.

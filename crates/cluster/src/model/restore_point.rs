@@ -15,7 +15,7 @@ use super::{
     DataId, DataWriter, Progress, Release, ReleaseOrigin, ReleaseOutcome, ServiceName, Stack, StackSpec,
     is_default,
 };
-use crate::ids::{NodeId, Timestamp};
+use crate::ids::{NodeId, Timestamp, VolumeId};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -111,6 +111,9 @@ pub enum PointStep {
 pub struct PointData {
     /// Volume or absolute path.
     pub data: DataId,
+    /// Id of the volume, until its removal deletes this part of the point. (Since feature level 10.)
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub volume: Option<VolumeId>,
     /// Node that has the data, and keeps the point.
     pub node: NodeId,
     /// Size in bytes above which the data is left out.

@@ -7,7 +7,7 @@ use super::{
     BackupHistory, BackupPolicy, CsiSpec, CsiVolume, DataRecord, DirectorySpec, data::StoredVolume,
     is_default, is_system_directory,
 };
-use crate::ids::{NodeId, Timestamp};
+use crate::ids::{NodeId, Timestamp, VolumeId};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -119,6 +119,15 @@ impl VolumeSpec {
 pub struct Volume {
     /// Full name.
     pub name: Arc<str>,
+    /// Id, by which its backups and restore points are told from those of other volumes with its name. It
+    /// stays the same if the volume moves, is adopted, or comes back after a deletion. `None` below feature
+    /// level 10.
+    pub id: Option<VolumeId>,
+    /// Names that it had before it was undeleted under another one, the first one first. Its backups of that
+    /// time are stored under them. (Since feature level 10.)
+    pub former_names: Vec<Arc<str>>,
+    /// Nodes on which it was before. They may still have restore points of it. (Since feature level 10.)
+    pub former_homes: BTreeSet<NodeId>,
     /// Settings.
     pub spec: VolumeSpec,
     /// Stack that first declared the volume; `None` if a user created the volume directly.
@@ -216,6 +225,12 @@ impl NodeVolumes {
     pub fn may_predate_restore(&self, name: &str) -> bool {
         let earlier = self.held_since_restore.as_ref().or(self.held.as_ref());
         self.awaits_report || earlier.is_none_or(|names| names.contains(name))
+    }
+
+    /// Returns whether the node has yet to delete all that it has of a removed volume with this name.
+    #[must_use]
+    pub fn awaits_removal(&self, name: &str) -> bool {
+        self.to_delete.get(name) == Some(&None) && !self.keeps_snapshots.contains(name)
     }
 
     /// Returns whether the node has data of this volume that is not to be deleted.

@@ -5,7 +5,7 @@ use crate::{
     access::find_volume_owner,
     backup::{Coverage, Omission, assess_coverage, find_backup_policy, list_omitted_paths, name_stand_in},
     ids::Timestamp,
-    model::{BackupHistory, DataId, DataRecord, NoticeId, NoticeKind, Volume},
+    model::{BackupHistory, DataId, NoticeId, NoticeKind, Volume},
     state::{State, VolumeUsers},
 };
 use std::collections::BTreeSet;
@@ -59,7 +59,7 @@ fn describe_omission(state: &State, volume: &Volume, omission: Omission) -> Stri
 fn explain_path_omission(state: &State, stack: &str, path: &str, omission: Omission) -> String {
     let reason = explain_omission(state, stack, path, omission);
     match omission {
-        Omission::Measured | Omission::NoHome | Omission::NameTaken => {
+        Omission::Measured(_) | Omission::NoHome | Omission::NameTaken => {
             format!(
                 "{reason}; to include a directory, mount it as a volume with o: bind and x-wharf-backup: {{}}"
             )
@@ -81,9 +81,9 @@ fn explain_omission(state: &State, stack: &str, path: &str, omission: Omission) 
             "{} may be very large; to include it, give the volume x-wharf-backup: {{}}",
             quote_word(path)
         ),
-        Omission::Measured => {
+        Omission::Measured(node) => {
             let record = state.find_data(&DataId::parse(path));
-            record.and_then(DataRecord::find_backup_omission).unwrap_or_default().to_owned()
+            record.and_then(|record| record.find_backup_omission(node)).unwrap_or_default().to_owned()
         }
         Omission::NoHome => "no replica has it as a directory on a node's own disk".to_owned(),
         Omission::OldAgent(node) => format!("node {} needs an upgrade", state.node_name(node)),

@@ -3,6 +3,7 @@
 
 use super::context::Context;
 use crate::{
+    access::check_foreign_volumes,
     command::Command,
     handlers::{check_command, check_quotas},
     model::{Baseline, DataId, DataRecord, Progress, Service, Slot, TaskTemplate, expand::has_placeholder},
@@ -139,5 +140,6 @@ pub(super) fn may_return(state: &State, service: &Service, version: u64) -> bool
     let of_author = (!service.spec.author.is_admin()).then(|| service.spec.author.to_rights());
     let mut all_rights = of_author.into_iter().chain(source.map(|source| source.find_rights(state, stack)));
     all_rights.all(|rights| check_command(state, &rights, &command).is_ok())
+        && check_foreign_volumes(state, &command).is_ok()
         && check_quotas(state, &command).is_ok()
 }

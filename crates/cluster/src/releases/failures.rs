@@ -8,7 +8,7 @@ use super::{
     targets::Scope,
 };
 use crate::{
-    access::Rights,
+    access::{Rights, check_foreign_volumes},
     command::{Command, Failure, Rollback},
     handlers::{check_command, check_quotas},
     model::{Author, FailureAction, Progress, Release, ReleaseOrigin, ReleaseOutcome, Service, ServiceName},
@@ -125,6 +125,7 @@ pub(super) fn check_automatic_rights(
         limit_restored_routes(state, rollback);
     }
     let command = Command::RollBack { rollback: Box::new(rollback.clone()) };
+    check_foreign_volumes(state, &command).map_err(|refusal| RollbackObstacle::Refused(refusal.0))?;
     let checked = all_rights.iter().try_for_each(|rights| check_command(state, rights, &command));
     checked.map_err(|refusal| {
         RollbackObstacle::Refused(format!(

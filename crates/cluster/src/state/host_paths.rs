@@ -36,6 +36,14 @@ impl State {
         found.take_while(move |(other, _)| **other == *path).filter_map(|(_, key)| self.directory(key))
     }
 
+    /// Returns the nodes on which the slots of `stack` have a normalized path. Other stacks may have other
+    /// data at this path on other nodes.
+    #[must_use]
+    pub fn list_path_homes(&self, stack: &str, path: &str) -> BTreeSet<NodeId> {
+        let own = self.list_directories_at(path).filter(|directory| *directory.key.service.stack == *stack);
+        own.map(|directory| directory.node).collect()
+    }
+
     /// Returns the slots' directories at, around and within a normalized path.
     fn list_overlapping_directories<'a>(
         &'a self,

@@ -4,6 +4,7 @@
 pub(super) mod acceptance;
 pub(super) mod change_records;
 pub(super) mod events;
+mod identities;
 pub(crate) mod joint_rollback;
 mod level1_snapshot;
 pub(super) mod recovery;

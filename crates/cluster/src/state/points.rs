@@ -181,9 +181,7 @@ impl State {
     /// Returns whether tasks still get this data from the node that has its point.
     #[must_use]
     pub fn is_in_place(&self, entry: &PointData) -> bool {
-        let is_removed = matches!(&entry.data, DataId::Volume(name)
-            if self.volume(name).is_none_or(|volume| volume.removing));
-        !is_removed
+        self.has_data_of_point(entry)
             && self.node(entry.node).is_some()
             && self.find_data(&entry.data).is_none_or(|record| !record.has_home() || record.is_on(entry.node))
     }

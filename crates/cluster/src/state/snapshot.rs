@@ -41,6 +41,9 @@ pub enum SnapshotItem {
         /// Feature level.
         #[serde(default)]
         level: Level,
+        /// Highest id that a volume has got. (Since feature level 10.)
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        last_volume_id: Option<crate::ids::VolumeId>,
     },
     /// Data that exists once in a cluster.
     Cluster(ClusterInfo),
@@ -251,6 +254,7 @@ impl State {
             history,
             responses,
             next_id,
+            last_volume_id,
             now,
             // Indexes, which `restore_item` rebuilds.
             node_names: _,
@@ -276,7 +280,8 @@ impl State {
             lost_tasks: _,
             unplaced_tasks: _,
         } = self;
-        std::iter::once(SnapshotItem::Counters { next_id: *next_id, now: *now, level: *level })
+        let (next_id, now, level, last_volume_id) = (*next_id, *now, *level, *last_volume_id);
+        std::iter::once(SnapshotItem::Counters { next_id, now, level, last_volume_id })
             .chain(cluster.iter().cloned().map(SnapshotItem::Cluster))
             .chain(tokens.iter().map(|(role, token)| SnapshotItem::Token(*role, token.clone())))
             .chain(controllers.values().cloned().map(SnapshotItem::Controller))
@@ -327,7 +332,8 @@ impl State {
     /// item in order.
     pub fn restore_item(&mut self, item: SnapshotItem) {
         match item {
-            SnapshotItem::Counters { next_id, now, level } => {
+            SnapshotItem::Counters { next_id, now, level, last_volume_id } => {
+                self.last_volume_id = last_volume_id;
                 self.next_id = next_id;
                 self.now = now;
                 self.level = level;

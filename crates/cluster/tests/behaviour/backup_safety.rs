@@ -187,8 +187,8 @@ fn a_user_gets_only_the_backups_of_own_stacks() {
     };
     assert!(is_allowed("shop_eu_data", "shop", world.now) && is_allowed("shop_old", "", world.now));
     assert!(!is_allowed("shop_eu_data", "shop_eu", world.now) && !is_allowed("shop_eu_data", "", world.now));
-    // The volume had another stack when the backup was made, or it is an earlier volume of this name.
-    assert!(is_allowed(VOLUME, "run", world.now) && !is_allowed(VOLUME, "blog", Timestamp(0)));
+    // Without an id, nothing shows that a backup of another stack is one of the present volume.
+    assert!(!is_allowed(VOLUME, "run", world.now) && !is_allowed(VOLUME, "blog", Timestamp(0)));
 }
 
 #[test]

@@ -30,6 +30,7 @@ mod convergence;
 mod cordons;
 mod csi;
 mod data_effects;
+mod data_identities;
 mod data_images;
 mod data_records;
 mod data_rollbacks;

@@ -76,8 +76,8 @@ fn restoring_a_backup_twice_does_not_reuse_ids() {
     let mut full = State::default();
     for item in create_cluster().snapshot_items() {
         full.restore_item(match item {
-            SnapshotItem::Counters { next_id: _, now, level } => {
-                SnapshotItem::Counters { next_id: u64::MAX - 1, now, level }
+            SnapshotItem::Counters { next_id: _, now, level, last_volume_id } => {
+                SnapshotItem::Counters { next_id: u64::MAX - 1, now, level, last_volume_id }
             }
             other => other,
         });

@@ -66,6 +66,7 @@ pub(super) fn find_target(
         Some(node) => JobVolume::find_for_node(state, volume, node),
         None => JobVolume::find(state, volume),
     };
+    let found = found.and_then(|found| found.check_is_on_node(state).map(|()| found));
     let found = found.map_err(|error| Status::failed_precondition(format!("{error:#}")))?;
     // New files would make the node's empty directory look like the data.
     if origin.is_none() && volume.data.is_missing_on(found.node) {

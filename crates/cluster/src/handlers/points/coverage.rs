@@ -66,6 +66,7 @@ pub(super) fn find_coverage<'a>(
                     match check_node(state, &data, node, &usage) {
                         Ok(()) => coverage.data.push(PointData {
                             data: data.clone(),
+                            volume: state.find_volume_id(&data),
                             node,
                             size_limit,
                             writers: Vec::new(),

@@ -5,7 +5,7 @@
 
 use super::{anonymous_volumes, renames, stops};
 use crate::{
-    access::{Action, User, check_adopted_volumes, check_existing_ids},
+    access::{Action, User, check_existing_ids},
     audit::list_secrets,
     command::Command,
     event::Event,
@@ -44,10 +44,8 @@ pub(crate) fn apply(spec: &StackSpec, expected_version: Option<u64>) -> Handler<
         })
     };
     let audit = move |state: &State| describe_stack(state, spec);
-    // These checks also apply to admins. For other users, `check_stack` has checked the names of volumes.
-    let guard = move |User { state, rights }: User| {
-        check_existing_ids(state, spec.volumes.iter().map(|(name, volume)| (name.as_str(), volume)))?;
-        if rights.is_admin() { check_adopted_volumes(state, spec) } else { Ok(()) }
+    let guard = move |user: User| {
+        check_existing_ids(user.state, spec.volumes.iter().map(|(name, volume)| (name.as_str(), volume)))
     };
     let redact = |command: &mut Command| {
         if let Command::ApplyStack { spec, .. } = command {

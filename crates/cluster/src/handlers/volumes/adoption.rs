@@ -2,7 +2,7 @@
 //!
 //! The volume then has the stack's settings, belongs to the stack's users, and is deleted by
 //! `wharf down --volumes`. The permissions are checked before: a user must be allowed to change the volume
-//! (`access::check_volume`), and no users of another stack may be able to read it (`check_adopted_volumes`).
+//! (`access::check_volume`), and no users of another stack may be able to read it (`check_foreign_volumes`).
 
 use crate::{
     level::Level,

@@ -56,9 +56,11 @@ pub(crate) fn delete(name: &str, force: bool) -> Handler<'_> {
             _ => None,
         });
         // A node that has missed an earlier deletion has the data of that volume.
-        let keepers = asked.filter(|node| {
-            can_keep && node.volumes.keeps_deleted && state.find_requested_custody(node.id, name).is_none()
-        });
+        let has_earlier_data = |node: &Node| {
+            state.find_requested_custody(node.id, name).is_some()
+                || (state.level() >= Level::DATA_IDENTITIES && node.volumes.awaits_removal(name))
+        };
+        let keepers = asked.filter(|node| can_keep && node.volumes.keeps_deleted && !has_earlier_data(node));
         let nodes = BTreeMap::from_iter(keepers.map(|node| (node.id, Custody::Requested)));
         if nodes.is_empty() {
             return super::remove(name, force).derive_events(state);
@@ -213,7 +215,11 @@ fn check_node_can_return(
 fn revive(state: &State, deleted: &Volume, name: &str) -> Volume {
     let mut volume = Volume { name: name.into(), ..deleted.clone() };
     if *deleted.name != *name {
-        // Backups, a project's path and an image's path all find their volume by its name.
+        // Only an id tells its backups from those of a later volume with the old name.
+        if deleted.id.is_some() && !volume.former_names.contains(&deleted.name) {
+            volume.former_names.push(deleted.name.clone());
+        }
+        // Schedules, a project's path and an image's path all find their volume by its name.
         volume.backups = BackupHistory::default();
         volume.spec = VolumeSpec { backup: None, directory: None, standby: None, ..deleted.spec.clone() };
         volume.image_mount = None;

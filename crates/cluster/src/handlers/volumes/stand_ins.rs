@@ -10,7 +10,7 @@ use crate::{
     },
     ids::NodeId,
     level::Level,
-    model::{DataId, DataRecord, Volume, VolumeSpec},
+    model::{DataId, Volume, VolumeSpec},
     state::State,
 };
 use std::{path::Path, sync::Arc};
@@ -30,8 +30,8 @@ pub(crate) fn record_measurement<'a>(
         };
         let mut events = Vec::new();
         let record = state.find_data(&DataId::Path(found.path.clone()));
-        if record.and_then(DataRecord::find_backup_omission).unwrap_or_default() != omission {
-            events.push(Event::PathMeasured { path: found.path, omission: omission.to_owned() });
+        if record.and_then(|record| record.find_backup_omission(node)).unwrap_or_default() != omission {
+            events.push(Event::PathMeasured { path: found.path, node, omission: omission.to_owned() });
         }
         if omission.is_empty() {
             events.extend(place_stand_in(state, stack, path, node));

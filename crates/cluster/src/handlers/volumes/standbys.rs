@@ -399,8 +399,9 @@ pub(super) fn delete_on_former_nodes<'a>(
         let leaving = state.nodes().filter(|node| node.volumes.keeps_snapshots.contains(&volume.name));
         ids.extend(leaving.map(|node| node.id));
     }
+    // The deletion of the volume reaches its present and former homes, and the nodes with its data, anyway.
+    ids.retain(|id| !volume.spec.can_be_copied() || !volume.former_homes.contains(id));
     let nodes = ids.into_iter().filter_map(|id| state.node(id));
-    // The deletion of the volume reaches the other nodes anyway.
     let nodes = nodes.filter(|node| !volume.data.is_on(node.id) && !node.volumes.has_data_of(&volume.name));
     nodes.map(|node| Event::VolumeDeletionRequested {
         name: volume.name.clone(),

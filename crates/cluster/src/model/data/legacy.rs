@@ -3,7 +3,7 @@
 
 use super::{CopyState, DataRecord, NodeCopy, Tie};
 use crate::{
-    ids::{NodeId, Timestamp},
+    ids::{NodeId, Timestamp, VolumeId},
     model::{
         BackupHistory, CsiVolume, ImageMount, Standby, StandbyHistory, Volume, VolumeCopy, VolumeMove,
         VolumeSpec, is_default,
@@ -53,12 +53,21 @@ pub(in crate::model) struct StoredVolume {
     /// The part of the record that the fields above cannot express. (Since feature level 9.)
     #[serde(default, skip_serializing_if = "is_default")]
     data: DataRecord,
+    #[serde(default, skip_serializing_if = "is_default")]
+    id: Option<VolumeId>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    former_names: Vec<Arc<str>>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    former_homes: BTreeSet<NodeId>,
 }
 
 impl From<Volume> for StoredVolume {
     fn from(volume: Volume) -> Self {
         let Volume {
             name,
+            id,
+            former_names,
+            former_homes,
             spec,
             stack,
             mut data,
@@ -114,6 +123,9 @@ impl From<Volume> for StoredVolume {
             missing_on,
             image_mount,
             data,
+            id,
+            former_names,
+            former_homes,
         }
     }
 }
@@ -134,6 +146,9 @@ impl From<StoredVolume> for Volume {
         data.is_awaited = stored.had_data_at_backup;
         Volume {
             name: stored.name,
+            id: stored.id,
+            former_names: stored.former_names,
+            former_homes: stored.former_homes,
             spec: stored.spec,
             stack: stored.stack,
             data,
@@ -148,6 +163,22 @@ impl From<StoredVolume> for Volume {
             standby: stored.standby,
             standby_history: stored.standby_history,
             image_mount: stored.image_mount,
+        }
+    }
+}
+
+/// Below feature level 10, a path has one measurement for all nodes.
+impl DataRecord {
+    /// Stores that measurement. An empty text removes it.
+    pub(crate) fn set_common_backup_omission(&mut self, omission: &str) {
+        omission.clone_into(&mut self.backup_omission);
+    }
+
+    /// Gives that measurement to the homes of the path.
+    pub(crate) fn split_backup_omission(&mut self) {
+        let omission = take(&mut self.backup_omission);
+        for node in Vec::from_iter(self.list_homes()) {
+            self.set_backup_omission(node, &omission);
         }
     }
 }

@@ -23,8 +23,9 @@ impl Domain for Data {
                 advance_next_id(state, *number);
                 state.change_data(data, |record| record.accept_present(*node, *number));
             }
-            Event::PathMeasured { path, omission } => {
-                state.change_data(&DataId::Path(path.clone()), |record| record.set_backup_omission(omission));
+            Event::PathMeasured { path, node, omission } => {
+                let path = DataId::Path(path.clone());
+                state.change_data(&path, |record| record.set_backup_omission(*node, omission));
             }
             Event::NoticeDismissed { id } => {
                 state.change_data(&id.data, |record| {

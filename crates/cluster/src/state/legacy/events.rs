@@ -3,10 +3,11 @@
 //! The domains know only the newest level. All controllers must have the same state, so this module takes
 //! back what they write into fields that the cluster's level does not have yet.
 
-use super::{services, tasks, volumes};
+use super::{identities, services, tasks, volumes};
 use crate::{
     event::Event,
     level::Level,
+    model::DataId,
     state::{
         State,
         domain::{Domain, change},
@@ -55,10 +56,17 @@ impl Domain for AtLevel {
                     change(&mut state.services, id, |service| service.updated = updated);
                 }
             }
+            Event::PathMeasured { path, omission, .. } if level < Level::DATA_IDENTITIES => {
+                let path = DataId::Path(path.clone());
+                state.change_data(&path, |record| record.set_common_backup_omission(omission));
+            }
             _ => {
                 self.0.apply(state, event);
                 clear_newer_fields(state, event);
             }
+        }
+        if level < Level::DATA_IDENTITIES {
+            identities::clear(state, event);
         }
     }
 
@@ -159,5 +167,8 @@ fn migrate(state: &mut State, from: Level, to: Level) {
     }
     if reaches(Level::PINNED_IMAGES) {
         state.record_images_before_pins();
+    }
+    if reaches(Level::DATA_IDENTITIES) {
+        identities::migrate(state);
     }
 }

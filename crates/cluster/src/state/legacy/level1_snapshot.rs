@@ -49,8 +49,12 @@ impl<'de> Deserialize<'de> for State {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let stored = FirstLevelSnapshot::deserialize(deserializer)?;
         let mut state = State { history: stored.history, ..State::default() };
-        let counters =
-            SnapshotItem::Counters { next_id: stored.next_id, now: stored.now, level: Level::FIRST };
+        let counters = SnapshotItem::Counters {
+            next_id: stored.next_id,
+            now: stored.now,
+            level: Level::FIRST,
+            last_volume_id: None,
+        };
         let items = std::iter::once(counters)
             .chain(stored.cluster.map(SnapshotItem::Cluster))
             .chain(stored.tokens.into_iter().map(|(role, token)| SnapshotItem::Token(role, token)))

@@ -436,6 +436,7 @@ pub(super) fn note_deletion(state: &mut State, name: &Arc<str>, id: NodeId) {
         .is_some_and(|volume| !volume.removing && volume.data.has_home() && !volume.data.is_on(id));
     if !lives_on {
         change(&mut state.volumes, name, |volume| volume.data.set_reported(id, &[]));
+        super::identities::end_points(state, name, id);
     }
     let Some(node) = get_mut(&mut state.nodes, &id) else { return };
     if lives_on {

@@ -131,7 +131,11 @@ impl Domain for DeletedVolumes {
     fn apply(&self, state: &mut State, event: &Event) {
         match event {
             Event::DeletedVolumeChanged { record, .. } => state.store_deleted_volume(record.clone()),
-            Event::VolumeUndeleted { volume } => state.restore_volume(volume.clone()),
+            Event::VolumeUndeleted { volume } => {
+                // A volume has no id yet if only nodes have told of its deletion.
+                let id = volume.id.unwrap_or_else(|| state.take_volume_id(state.now));
+                state.restore_volume(Arc::new(Volume { id: Some(id), ..Volume::clone(volume) }));
+            }
             Event::DeletionSupportChanged { node, keeps_deleted } => {
                 change(&mut state.nodes, node, |node| node.volumes.keeps_deleted = *keeps_deleted);
             }

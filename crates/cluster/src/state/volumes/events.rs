@@ -91,8 +91,7 @@ impl Domain for Volumes {
             }
             // A node has reported data of a volume that the state does not know.
             Event::VolumeFound { name, .. } => {
-                let found =
-                    Volume { found: true, ..new_volume(name, &None, &VolumeSpec::default(), state.now) };
+                let found = Volume { found: true, ..new_volume(state, name, &None, &VolumeSpec::default()) };
                 state.volumes.insert(name.clone(), Arc::new(found));
             }
             Event::VolumeUnplaced { name, node } => unplace_volume(state, name, *node),
@@ -277,6 +276,9 @@ fn unplace_volume(state: &mut State, name: &Arc<str>, node: NodeId) {
         volume.standby_history.expects_data = false;
         volume.data.set_awaited(false);
     }
+    if !is_node_gone && volume.data.is_on(node) && !volume.data.is_reserved_on(node) {
+        volume.former_homes.insert(node);
+    }
     volume.data.remove_home(node);
     volume.data.follow_home();
 }
@@ -286,7 +288,8 @@ fn record_volume(state: &mut State, name: &Arc<str>, stack: &Option<Arc<str>>, s
     let now = state.now;
     let has_default_backups = state.find_default_backups().is_some();
     let Some(volume) = get_mut(&mut state.volumes, name) else {
-        state.volumes.insert(name.clone(), Arc::new(new_volume(name, stack, spec, now)));
+        let volume = new_volume(state, name, stack, spec);
+        state.volumes.insert(name.clone(), Arc::new(volume));
         return;
     };
     // A new schedule causes no backup for the past.
@@ -369,13 +372,15 @@ fn clear_volume_data(state: &mut State, name: &Arc<str>, id: NodeId) {
     }
 }
 
-fn new_volume(name: &Arc<str>, stack: &Option<Arc<str>>, spec: &VolumeSpec, now: Timestamp) -> Volume {
+fn new_volume(state: &mut State, name: &Arc<str>, stack: &Option<Arc<str>>, spec: &VolumeSpec) -> Volume {
+    let now = state.now;
     // Scheduled times up to `handled_until` count as done, so `now` prevents backups for the past. Without a
     // schedule, `backups` keeps its default and is left out of the stored state. The volume is then stored as
     // by controllers below feature level 5, which do not know the field.
     let handled_until = if find_schedule(spec).is_some() { now } else { Timestamp::default() };
     Volume {
         name: name.clone(),
+        id: Some(state.take_volume_id(now)),
         spec: spec.clone(),
         stack: stack.clone(),
         created: now,

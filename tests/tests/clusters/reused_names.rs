@@ -1,0 +1,133 @@
+//! A volume's name that changes hands, with the real restic: backups and restore points stay with their volume.
+
+use std::{fs, path::Path};
+use wharf_tests::{Cluster, Options, import_busybox, wait_until};
+
+fn add_user(cluster: &Cluster, name: &str, stack: &str) {
+    let file = cluster.path(&format!("{name}.json"));
+    cluster.run_line(&format!("user add {name} --role deploy:{stack} --context-file {file}"));
+    cluster.run_line(&format!("context add {file} --name {name}"));
+    cluster.run_line(&format!("permit add {stack} backup:cluster"));
+}
+
+fn apply_bank(cluster: &Cluster, image: &str, volume: &str) {
+    let file = format!(
+        "name: bank
+services:
+  db:
+    image: '{image}'
+    command: sleep 1h
+    stop_signal: SIGKILL
+    volumes: ['data:/data']
+    deploy: {{update_config: {{monitor: 1s}}}}
+volumes: {{data: {{name: {volume}}}}}
+"
+    );
+    cluster.run_ok(&["apply", "-f", &cluster.write_file("bank.yaml", &file), "--yes", "--accept-loss"]);
+}
+
+/// Repeats a command that is refused until a node has caught up.
+fn run_when_possible(cluster: &Cluster, line: &str) {
+    let words = Vec::from_iter(line.split(' '));
+    wait_until(line, 60, || cluster.run(&words), |output| output.status.success());
+}
+
+/// Returns the file `rows` of a volume, or of one of its copies.
+fn read_rows(cluster: &Cluster, user: &str, options: &str, volume: &str) -> String {
+    let target = cluster.path("copied");
+    run_when_possible(cluster, &format!("--context {user} cp {options}{volume}:/rows {target}"));
+    let text = fs::read_to_string(&target).expect("read a file");
+    fs::remove_file(target).expect("remove a file");
+    text
+}
+
+fn write_rows(cluster: &Cluster, volume: &str, text: &str) {
+    run_when_possible(cluster, &format!("cp {} {volume}:/rows", cluster.write_file("rows", text)));
+}
+
+fn list_backups(cluster: &Cluster, user: &str, volume: &str) -> Vec<String> {
+    let listed = cluster.run_line(&format!("--context {user} volume backups {volume} -o name"));
+    listed.lines().map(str::to_owned).collect()
+}
+
+#[test]
+fn the_next_owner_of_a_name_gets_neither_backups_nor_points() {
+    let mut cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::default() });
+    let (repository, password) =
+        (cluster.path("repository"), cluster.write_file("password", "correct horse battery"));
+    fs::create_dir(&repository).expect("create a directory");
+    cluster.run_ok(&["backup", "--repository", &repository, "--password-file", &password]);
+    add_user(&cluster, "ann", "shop");
+    add_user(&cluster, "bob", "bank");
+    cluster.run_line("--context ann volume create shop_old --node a1");
+    write_rows(&cluster, "shop_old", "first of ann");
+    cluster.run_line("--context ann volume backup shop_old");
+    let of_ann = list_backups(&cluster, "ann", "shop_old");
+
+    cluster.run_line("--context bob volume create pgdata --node a1");
+    apply_bank(&cluster, &import_busybox(&cluster, "1"), "pgdata");
+    write_rows(&cluster, "pgdata", "accounts");
+    let image = import_busybox(&cluster, "2");
+    apply_bank(&cluster, &image, "pgdata");
+    assert_eq!(read_rows(&cluster, "bob", "--point 1 ", "pgdata"), "accounts");
+    cluster.run_line("volume backup pgdata");
+    let of_bank = list_backups(&cluster, "bob", "pgdata").pop().expect("it has a backup");
+    cluster.run_line("volume move pgdata --to a2");
+    apply_bank(&cluster, &image, "bank_data");
+
+    // The node with the point is away during the removal.
+    let points = cluster.path("a1/volumes/.points/pgdata");
+    let is_moved = |exists: &bool| !exists;
+    wait_until(
+        "a1 has deleted its copy",
+        60,
+        || Path::new(&cluster.path("a1/volumes/pgdata/_data")).exists(),
+        is_moved,
+    );
+    assert!(Path::new(&points).exists());
+    cluster.kill_agent(0);
+    run_when_possible(&cluster, "volume rm pgdata --erase --yes");
+    cluster.start_agent(0);
+    wait_until("a1 has deleted the point", 60, || Path::new(&points).exists(), |exists| !exists);
+
+    cluster.run_line("--context ann volume rm shop_old --yes");
+    run_when_possible(&cluster, "--context ann volume undelete shop_old --as pgdata");
+    assert_eq!(read_rows(&cluster, "ann", "", "pgdata"), "first of ann");
+    let target = cluster.path("stolen");
+    cluster.expect_refusal(
+        &format!("--context ann cp --point 1 pgdata:/rows {target}"),
+        "releases with one: none",
+    );
+    for line in [
+        format!("cp --backup {of_bank} pgdata:/rows {target}"),
+        format!("volume restore pgdata --backup {of_bank} --yes"),
+    ] {
+        cluster.expect_refusal(&format!("--context ann {line}"), "no such backup");
+    }
+    cluster.expect_refusal(&format!("--context ann volume rm pgdata --backup {of_bank} --yes"), "no backup");
+    cluster.expect_refusal("rollout undo bank/db --yes", "a volume of another stack has this name now");
+    check_own_backups(&cluster, &of_ann);
+
+    // The first owner gets its backups again with the name.
+    cluster.run_line("--context ann volume rm pgdata --erase --yes");
+    run_when_possible(&cluster, "--context bob volume create pgdata --node a2");
+    assert_eq!(list_backups(&cluster, "bob", "pgdata").last(), Some(&of_bank));
+    assert_eq!(read_rows(&cluster, "bob", "--backup latest ", "pgdata"), "accounts");
+}
+
+/// Ann's volume has the backups `earlier` under its first name, and gets another one under its new name.
+fn check_own_backups(cluster: &Cluster, earlier: &[String]) {
+    assert_eq!(list_backups(cluster, "ann", "pgdata"), earlier);
+    assert_eq!(read_rows(cluster, "ann", "--backup latest ", "pgdata"), "first of ann");
+    write_rows(cluster, "pgdata", "lost");
+    // The backup of the bank is newer, and an admin may read it.
+    cluster.run_line("volume restore pgdata --backup latest --yes");
+    assert_eq!(read_rows(cluster, "ann", "", "pgdata"), "first of ann");
+
+    write_rows(cluster, "pgdata", "second of ann");
+    cluster.run_line("--context ann volume backup pgdata");
+    assert_eq!(list_backups(cluster, "ann", "pgdata").len(), 2);
+    assert_eq!(read_rows(cluster, "ann", "--backup latest ", "pgdata"), "second of ann");
+    cluster.run_line(&format!("--context ann volume rm pgdata --backup {} --yes", earlier[0]));
+    assert!(!list_backups(cluster, "ann", "pgdata").contains(&earlier[0]));
+}
