@@ -1,8 +1,7 @@
 //! Commands: changes proposed to Raft. Each replica checks and applies them in log order.
 //!
-//! Many commands are requests of users. Others are proposed by loops on the leader: the dispatcher, which
-//! exchanges messages with agents, the orchestrators, which create and stop tasks, and the scheduler, which
-//! chooses their nodes.
+//! Many commands are requests of users. Others come from the leader's loops: the dispatcher talks to agents,
+//! the orchestrators create and stop tasks, and the scheduler chooses their nodes.
 //!
 //! Terms in the comments of the commands:
 //!

@@ -1,5 +1,5 @@
 //! Tests what containers of a Compose file keep and may do as under Docker: their own files after a restart,
-//! set-group-ID programs, and mounts whose sources are missing. Also tests the order in which a stack restarts.
+//! set-group-ID programs, and mounts whose sources are missing. Also tests the order of a stack's restart.
 
 use std::{
     fs,
