@@ -4,6 +4,7 @@
 mod caddy;
 mod gitea;
 mod images;
+mod postfix;
 mod postgres;
 mod rabbitmq;
 mod redis;
@@ -26,6 +27,10 @@ trait Application {
     const COPY: CopyKind;
     /// Script with the first half of a migration, for the image of the first service.
     const MIGRATION: Option<&str> = None;
+    /// True if the update is taken back with the data, and that undo as well.
+    const IS_UPDATE_UNDONE: bool = false;
+    /// True if its files are on a disk, and not in memory.
+    const HAS_REAL_DISK: bool = false;
 
     /// Does what a user does once after the first start.
     fn set_up(cluster: &Cluster) -> Self;

@@ -12,7 +12,8 @@ use wharf_tests::{Cluster, Options, TaskView, is_running, wait_until};
 /// Deploys an application on a new cluster, and takes it through all steps.
 pub fn check_all_steps<A: Application>() {
     let start = Instant::now();
-    let cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::default() });
+    let options = if A::HAS_REAL_DISK { Options::with_real_disk() } else { Options::default() };
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..options });
     for image in BTreeSet::from_iter(A::SERVICES.iter().map(|service| service.image)) {
         images::build_versions(&cluster, image);
     }
@@ -21,8 +22,14 @@ pub fn check_all_steps<A: Application>() {
     let application = A::set_up(&cluster);
     let mut trial = Trial { cluster: &cluster, application, confirmed: Vec::new(), start };
     trial.check_and_write("start");
+    let before_update = trial.confirmed.clone();
     trial.update();
     trial.check_and_write("update");
+    if A::IS_UPDATE_UNDONE {
+        let after_update = trial.confirmed.clone();
+        trial.undo_with_data("1", before_update);
+        trial.undo_with_data("2", after_update);
+    }
     if let Some(migration) = A::MIGRATION {
         trial.fail_update(migration);
         trial.check_and_write("return");
@@ -119,6 +126,18 @@ impl<A: Application> Trial<'_, A> {
             assert_eq!(ended.exit_code, Some(0), "the exit code of {}", old.name);
             assert!(ended.message.contains(&format!("after {}", service.stop_signal)), "{ended:?}");
         }
+    }
+
+    /// Takes the last release back with its data, which gives this version with these entries.
+    fn undo_with_data(&mut self, version: &str, entries: Vec<String>) {
+        let tasks = self.list_tasks();
+        self.cluster.run_ok(&["rollout", "undo", A::STACK, "--with-data", "--yes"]);
+        for old in &tasks {
+            let files = self.cluster.run_ok(&["exec", &self.wait_for_successor(old).name, "ls", "/etc"]);
+            assert_eq!(files.lines().any(|file| file == "updated"), version == "2", "{}: {files}", old.name);
+        }
+        self.confirmed = entries;
+        self.check_entries(&format!("after the return to version {version}"));
     }
 
     /// Updates to a version that fails in the middle of its migration. The data must return by itself.
