@@ -38,6 +38,16 @@ impl DataReturn {
         format!("{} of writes", format_span(Duration::from_millis(self.set_aside.max(1000))))
     }
 
+    /// Returns the error for a return that leaves data behind, if the user has not accepted that.
+    #[must_use]
+    pub fn refuse_loss(left: &[String]) -> String {
+        format!(
+            "the restore point lacks {}, which a later version may have migrated, so nothing was changed. To \
+             return without that data, repeat the command with --accept-loss",
+            name_data(left)
+        )
+    }
+
     /// Returns the question before the return of a stack to the release `to`.
     #[must_use]
     pub fn ask(&self, stack: &str, to: u64) -> String {

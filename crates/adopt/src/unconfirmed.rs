@@ -127,6 +127,7 @@ fn list_volume_keys(own: &OwnFiles, running: &Project) -> Vec<Key> {
             ("driver", confirmed.is_some_and(|confirmed| confirmed.plugin() != volume.plugin()), true),
             ("x-cluster-spec", volume.csi.is_some(), true),
             ("x-wharf-backup", volume.backup.is_some(), has_repository),
+            ("x-wharf-restore-point", volume.restore_point.is_some(), false),
             ("x-wharf-standby", volume.standby.is_some(), false),
         ] {
             if is_present {

@@ -6,7 +6,8 @@ use crate::model::{
 };
 use std::{fmt, net::IpAddr};
 
-/// Default TCP ports of databases and caches. Many of them accept clients without a password.
+/// Default TCP ports of databases and caches. Many of them accept clients without a password. The state
+/// machine plans restore points with this list, so a change needs a feature level.
 const DATABASES: [(u16, &str); 16] = [
     (1433, "SQL Server"),
     (1521, "Oracle Database"),
@@ -25,6 +26,11 @@ const DATABASES: [(u16, &str); 16] = [
     (27017, "MongoDB"),
     (28015, "RethinkDB"),
 ];
+
+/// Returns whether a port of a container is the usual one of a database or cache.
+pub(crate) fn is_database_port(port: u16) -> bool {
+    DATABASES.iter().any(|(usual, _)| *usual == port)
+}
 
 /// Published port, or consecutive ports with the same settings.
 #[derive(Clone, Debug, PartialEq, Eq)]

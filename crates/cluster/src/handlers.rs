@@ -49,7 +49,7 @@ mod volumes;
 pub(crate) use admission::check_as_authors;
 pub use admission::{check_command, check_quotas};
 pub use points::{MAX_HOST_PATH_BYTES, MAX_PROJECT_PATH_BYTES};
-pub(crate) use points::{find_lost_task, find_outsider, is_entry};
+pub(crate) use points::{find_lost_task, find_outsider, is_entry, is_server, list_users};
 pub(crate) use services::kept_numbers::keep_number;
 pub use services::kept_numbers::keep_scaled_numbers;
 pub(crate) use services::{legacy::check_automatic_rollback, runs::check_not_a_run};
@@ -84,6 +84,7 @@ pub fn derive_events(state: &State, command: &Command) -> EventsResult {
                 Ok(events)
             })
             .add_step(Level::RESTORE_POINTS, |state, events| points::complete_events(state, command, events))
+            .add_step(Level::COMPLETE_POINTS, |state, events| Ok(points::record_removals(state, events)))
             .derive_events(state)
     })
 }

@@ -64,10 +64,13 @@ mod recovery;
 pub(crate) mod redaction;
 mod registries;
 mod rejection;
+mod release_limit;
 mod releases;
 mod remedies;
+mod removed_stacks;
 mod replaced_writers;
 mod requests;
+mod return_scope;
 pub(crate) mod route_labels;
 pub(crate) mod services;
 mod silent_cluster;
@@ -103,6 +106,7 @@ pub use recovery::RecoveryController;
 pub use rejection::{Absence, Rejection};
 pub use remedies::{Advice, RejectionKind};
 pub use requests::{Outcome, Reply};
+pub use return_scope::ReturnScope;
 pub use route_labels::{list_declaring_services, read_declarations, select_route_labels};
 pub use silent_cluster::{ACTIVATE_COMMAND, describe_shared_writer};
 pub use slot_claims::SlotClaim;
@@ -144,6 +148,8 @@ pub struct State {
     /// The oldest removal first.
     removed_nodes: imbl::Vector<Arc<RemovedNode>>,
     stacks: OrdMap<Arc<str>, Arc<Stack>>,
+    /// Removed stacks whose data has stayed, with their releases.
+    removed_stacks: OrdMap<Arc<str>, Arc<Stack>>,
     services: OrdMap<ServiceId, Arc<Service>>,
     tasks: OrdMap<TaskId, Arc<Task>>,
     files: OrdMap<(FileKind, Arc<str>), Arc<StoredFile>>,

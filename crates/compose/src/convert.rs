@@ -52,8 +52,12 @@ pub fn to_stack_spec(project: &compose::Project) -> Result<cluster::StackSpec> {
         // These volumes are created when they are first used, so the name is only declared for its backups.
         .filter(|volume| !has_placeholder(&volume.name) || volume.backup.is_some())
         .map(|volume| {
+            let mut labels = volume.labels.clone();
+            if volume.restore_point == Some(false) {
+                labels.insert(cluster::RESTORE_POINT_LABEL.to_owned(), false.to_string());
+            }
             let spec = cluster::VolumeSpec {
-                labels: volume.labels.clone(),
+                labels,
                 external: volume.external,
                 options: volume.driver_opts.clone(),
                 csi: volume.csi.as_ref().map(|spec| files::qualify_csi_secrets(project, spec).into()),

@@ -69,6 +69,8 @@ pub struct Volume {
     pub backup: Option<BackupPolicy>,
     /// Settings for a copy on a second node.
     pub standby: Option<wharf_cluster::model::StandbyPolicy>,
+    /// `false` if restore points leave the volume out (`x-wharf-restore-point`).
+    pub restore_point: Option<bool>,
     /// Settings for a CSI driver (`x-cluster-spec`). Their secrets are named by their keys in the project.
     pub csi: Option<CsiSpec>,
 }

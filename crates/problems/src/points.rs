@@ -4,10 +4,14 @@
 use wharf_cluster::{
     ids::Timestamp,
     model::{PointStep, Release, ReleaseOrigin, ReleaseOutcome, RestorePoint, Service, Stack},
-    releases::points::{ReturnOffer, explain_wait, find_restorable_time, find_return_offer, plan_return},
+    releases::{
+        find_left_failure,
+        points::{ReturnOffer, explain_wait, find_restorable_time, find_return_offer, plan_return},
+    },
     state::State,
 };
 use wharf_proto::{
+    point_text::name_data,
     remedies::RemedyKind,
     v1::{Problem, Remedy},
 };
@@ -65,9 +69,21 @@ pub fn explain_point(problem: &mut Problem, state: &State, service: &Service) {
     if let Some(found) = find_return_offer(state, stack)
         && stack.release(found.release).and_then(|release| release.point.as_deref()).is_some_and(is_member)
     {
-        let runs_earlier_version =
-            problem.kind() == Some(Kind::UpdateRolledBack) && !stack.is_left_with_failure(name);
-        add_offer(problem, state, stack, &found, runs_earlier_version);
+        let is_rolled_back = !stack.is_left_with_failure(name);
+        if problem.kind() == Some(Kind::ServiceFailing)
+            && is_rolled_back
+            && has_recovered(state, stack, &found)
+        {
+            // The earlier version has worked on this data, which has had many writes since.
+            problem.remedies.extend(offer_return(
+                "Only if the log shows data that the failed update has damaged, return",
+                state,
+                &stack.name,
+            ));
+        } else {
+            let runs_earlier_version = problem.kind() == Some(Kind::UpdateRolledBack) && is_rolled_back;
+            add_offer(problem, state, stack, &found, runs_earlier_version);
+        }
         return;
     }
     if let Some(remedy) = offer_later_data(state, stack, service) {
@@ -103,6 +119,16 @@ pub fn explain_point(problem: &mut Problem, state: &State, service: &Service) {
         }
         Some(_) => {}
     }
+}
+
+/// Returns whether the rollback of a failed update has taken all of it back, and has worked.
+fn has_recovered(state: &State, stack: &Stack, found: &ReturnOffer) -> bool {
+    stack.releases.iter().any(|rollback| {
+        rollback.undoes.contains(&found.release)
+            && rollback.outcome == ReleaseOutcome::Good
+            && rollback.kept.is_empty()
+            && find_left_failure(state, stack, rollback).is_none()
+    })
 }
 
 /// Offers to take a user's return back, if it has replaced the data, and its version has failed then.
@@ -159,11 +185,15 @@ fn add_offer(
 /// sentence, and "to the data of" follows it.
 pub(crate) fn offer_return(purpose: &str, state: &State, stack: &str) -> Option<Remedy> {
     let planned = plan_return(state, stack, /* to */ None).ok()?;
-    let text = format!(
-        "{purpose} to the data of {}. This sets aside all later writes:",
-        format_time(planned.taken)?
-    );
-    let remedy = offer(RemedyKind::UndoRelease, &text, &["rollout", "undo", stack, "--with-data"]);
+    let mut text =
+        format!("{purpose} to the data of {}. This sets aside all later writes", format_time(planned.taken)?);
+    let mut words = vec!["rollout", "undo", stack, "--with-data"];
+    if !planned.left.is_empty() {
+        let left = Vec::from_iter(planned.left.iter().map(|data| data.as_str().to_owned()));
+        text += &format!(", and leaves {} as it is, perhaps migrated", name_data(&left));
+        words.push("--accept-loss");
+    }
+    let remedy = offer(RemedyKind::UndoRelease, &format!("{text}:"), &words);
     Some(Remedy { version: planned.to, ..remedy })
 }
 

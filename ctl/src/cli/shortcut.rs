@@ -179,6 +179,7 @@ impl Shortcut {
                         name,
                         to: None,
                         with_data: false,
+                        accept_loss: false,
                         no_restore_point: false,
                         yes: false,
                         detach,

@@ -310,6 +310,9 @@ Examples:
         /// Also return the stack's data to its restore point; later writes are set aside, not deleted
         #[arg(long)]
         with_data: bool,
+        /// Return even if the restore point lacks data that a later version may have migrated
+        #[arg(long, requires = "with_data")]
+        accept_loss: bool,
         /// Take no restore point before a service gets another image
         #[arg(long, conflicts_with = "with_data")]
         no_restore_point: bool,

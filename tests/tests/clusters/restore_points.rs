@@ -124,7 +124,6 @@ fn a_stack_returns_with_its_data() {
         &output,
         &[
             "a restore point keeps wiki_rows, wiki_uploads",
-            "the cluster has no repository",
             "is rolled back",
             "the migration has failed",
             "no confirmed write is lost",
@@ -168,6 +167,6 @@ fn a_stack_returns_with_its_data() {
     cluster.wait_for_exit("status wiki", 0, &[]);
 
     let update = format!("update wiki/app --image {} --yes --no-restore-point", wiki.images[3]);
-    expect_parts(&cluster.run_line(&update), &["volume wiki_rows gets no restore point"]);
+    expect_parts(&cluster.run_line(&update), &["no restore point for wiki_rows, wiki_uploads"]);
     assert_eq!(wiki.read("/etc/version"), "4\n");
 }

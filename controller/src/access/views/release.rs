@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use wharf_cluster::{
     diff::{Disclosure, copy_authorship, diff_specs, diff_volumes},
-    model::{self, PointStep, ReleaseOutcome, RestorePoint, ServiceChange},
+    model::{self, PointStep, ReleaseOrigin, ReleaseOutcome, RestorePoint, ServiceChange},
     releases::{
         Kept, find_left_failure, list_kept_by_release, list_not_undone,
         points::{find_restorable_time, find_return_offer},
@@ -45,8 +45,18 @@ pub(crate) fn convert_releases(
     let offer = find_return_offer(state, stack);
     let releases = stack.releases.iter().map(|release| {
         let number = release.number;
-        let successor = stack.releases.iter().find(|later| later.undoes.contains(&number));
-        let (outcome, mut reason) = find_outcome(state, stack, release);
+        let undos = || stack.releases.iter().filter(|later| later.undoes.contains(&number));
+        // An undo whose restore point has failed is taken back before it has changed anything.
+        let successor = undos()
+            .find(|undo| undo.origin != ReleaseOrigin::Undo || undo.outcome != ReleaseOutcome::RolledBack);
+        let (mut outcome, mut reason) = find_outcome(state, stack, release);
+        if outcome == ReleaseOutcome::Undone
+            && successor.is_none()
+            && undos().next().is_some()
+            && release.has_worked()
+        {
+            outcome = ReleaseOutcome::Good;
+        }
         let left = successor.map(|undo| list_not_undone(release, undo)).unwrap_or_default();
         if outcome == ReleaseOutcome::Undone && reason.is_empty() && !left.is_empty() {
             reason = format!("not undone for {}", left.join(", "));
@@ -85,6 +95,7 @@ pub(crate) fn convert_releases(
             offered_return: offer.as_ref().filter(|offer| offer.release == number).map(|offer| {
                 v1::DataReturn {
                     taken: offer.taken.0,
+                    left: offer.left.iter().map(|data| data.as_str().to_owned()).collect(),
                     obstacle: offer.obstacle.as_ref().map(ToString::to_string).unwrap_or_default(),
                     ..Default::default()
                 }

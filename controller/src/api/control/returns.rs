@@ -6,7 +6,10 @@ use super::{plan::plan_change, undo::reject};
 use crate::{
     access::{Call, refuse, views::convert_kept},
     core::legacy::LevelNeed,
-    features::plans::{Change, points::describe_return},
+    features::plans::{
+        Change,
+        points::{describe_return, to_names},
+    },
 };
 use wharf_cluster::{
     access::{Action, Privilege, Refusal, Rights, check_privilege, find_volume_owner, record_undo_author},
@@ -43,6 +46,14 @@ pub(super) fn plan(
     Ok(planned)
 }
 
+/// Refuses a return that leaves data behind which a later version may have migrated.
+pub(super) fn check_no_loss(planned: &ReturnPlan) -> Result<(), Status> {
+    if planned.left.is_empty() {
+        return Ok(());
+    }
+    Err(Status::failed_precondition(DataReturn::refuse_loss(&to_names(planned.left.iter()))))
+}
+
 /// Checks that a non-admin user could restore this data by hand. The agent rewrites it as root.
 fn check_restore(state: &State, rights: &Rights, stack: &str, data: &DataId) -> Result<(), Refusal> {
     match data {
@@ -75,7 +86,8 @@ pub(super) async fn create_plan(
     }
     let returned = DataReturn {
         taken: planned.taken.0,
-        data: planned.data.iter().map(|data| data.as_str().to_owned()).collect(),
+        data: to_names(planned.data.iter()),
+        left: to_names(planned.left.iter()),
         set_aside: call.to_requester().now.millis_since(planned.taken),
         obstacle: String::new(),
     };

@@ -129,6 +129,9 @@ fn create_command(
     }
     if request.with_data {
         let planned = returns::plan(call, state, &request.stack, request.to, request.skips_point)?;
+        if !request.accepts_loss {
+            returns::check_no_loss(&planned)?;
+        }
         return Ok(Command::RollBack { rollback: Box::new(planned.rollback) });
     }
     if let Some((_, rollback)) = subject.plan_acceptance(state, request.to) {

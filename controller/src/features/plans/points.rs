@@ -1,10 +1,9 @@
 //! Says in a plan which data gets a restore point, which gets none and why, and what a return with the data
 //! does.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use wharf_cluster::{
-    backup::SET_REPOSITORY_COMMAND,
     command::Command,
     model::{DataId, Gap, PointStep, Progress, ReleaseOutcome, RestorePoint},
     releases::points::{ReturnPlan, can_back_up, preview_point},
@@ -17,7 +16,8 @@ use wharf_proto::{
 };
 use wharf_units::format_bytes;
 
-fn to_names<'a>(data: impl Iterator<Item = &'a DataId>) -> Vec<String> {
+/// Returns the names of volumes and paths, each once.
+pub fn to_names<'a>(data: impl Iterator<Item = &'a DataId>) -> Vec<String> {
     Vec::from_iter(BTreeSet::from_iter(data.map(|data| data.as_str().to_owned())))
 }
 
@@ -35,62 +35,39 @@ pub(super) fn add_to_plan(state: &State, stack: &str, command: &Command, plan: &
         gap_warnings: Vec::new(),
     };
     if !planned.is_return {
-        for (data, gap) in &point.gaps {
-            let text = format!("{data} gets no restore point, because {}", explain_gap(state, data, *gap));
+        let text = describe_update(state, &point, &planned.data);
+        if point.gaps.is_empty() {
+            plan.notes.push(PlannedNote::note(NoteKind::Rollout, stack, text));
+        } else {
             planned.gap_warnings.push(text.clone());
             plan.notes.push(PlannedNote::warning(NoteKind::Data, stack, text));
-        }
-        if point.step != PointStep::Skipped {
-            let texts = describe_update(state, stack, &point, &planned);
-            plan.notes
-                .extend(texts.into_iter().map(|text| PlannedNote::note(NoteKind::Rollout, stack, text)));
         }
     }
     plan.point = Some(planned);
 }
 
-fn describe_update(state: &State, stack: &str, point: &RestorePoint, planned: &PlannedPoint) -> Vec<String> {
-    let mut text = format!("a restore point keeps {} first. ", name_data(&planned.data));
-    if let Some(obstacle) = &point.obstacle {
-        text += &format!(
-            "The data does not return by itself, because {obstacle}; to return with it: wharf rollout undo {stack} \
-             --with-data"
-        );
-    } else {
-        let writers = Vec::from_iter(point.writers.iter().cloned());
-        let stops = match writers.len() {
-            0 => String::new(),
-            1 => format!(", and {} is stopped", writers[0]),
-            _ => format!(", and {} are stopped", name_data(&writers)),
-        };
-        text += &format!(
-            "Until the new version is ready, clients are held back{stops}. If it \
-             fails before that, the data returns by itself"
-        );
+/// Returns the plan's one line on the point of an update.
+fn describe_update(state: &State, point: &RestorePoint, data: &[String]) -> String {
+    let mut parts = Vec::new();
+    if point.step != PointStep::Skipped {
+        parts.push(format!("a restore point keeps {}", name_data(data)));
     }
-    let mut texts = vec![text];
-    let limits = point
-        .data
-        .iter()
-        .filter_map(|entry| Some((&entry.data, entry.size_limit?, entry.find_file_limit()?)));
-    texts.extend(BTreeSet::from_iter(limits).into_iter().map(|(data, limit, files)| {
-        format!(
-            "the point leaves out {data} if that has more than {} or {files} files, or cannot be read, unless its \
-             service has x-wharf-restore-point: true",
-            format_bytes(limit)
-        )
+    let limits =
+        BTreeSet::from_iter(point.list_own_data().filter_map(|own| Some((&own.data, own.size_limit?))));
+    parts.extend(limits.iter().map(|(data, limit)| format!("{data} only up to {}", format_bytes(*limit))));
+    let mut gaps: BTreeMap<String, Vec<&DataId>> = BTreeMap::new();
+    for (data, gap) in &point.gaps {
+        gaps.entry(explain_gap(state, data, *gap)).or_default().push(data);
+    }
+    parts.extend(gaps.into_iter().map(|(reason, data)| {
+        format!("no restore point for {}, because {reason}", name_data(&to_names(data.into_iter())))
     }));
-    if !planned.without_backup.is_empty() {
-        let remedy = if state.cluster_repository().is_none() {
-            format!("the cluster has no repository; to set one: {SET_REPOSITORY_COMMAND}")
-        } else {
-            format!("the cluster makes none of {}", name_data(&planned.without_backup))
-        };
-        texts.push(format!(
-            "if the data has gigabytes of unchanged files, a return may need a backup, and {remedy}"
-        ));
+    if point.is_quiet {
+        let writers = name_data(&Vec::from_iter(point.writers.iter().cloned()));
+        let others = if writers.is_empty() { writers } else { format!(" and {writers}") };
+        parts.push(format!("clients{others} wait for the new version"));
     }
-    texts
+    parts.join("; ")
 }
 
 fn name_gap(gap: Gap) -> &'static str {
@@ -102,6 +79,7 @@ fn name_gap(gap: Gap) -> &'static str {
         Gap::Missing => "missing",
         Gap::NoEarlierRelease => "no-earlier-release",
         Gap::TooLarge(_) => "too-large",
+        Gap::Excluded => "excluded",
     }
 }
 
@@ -113,6 +91,7 @@ fn explain_gap(state: &State, data: &DataId, gap: Gap) -> String {
         Gap::OldAgent(node) => format!("the agent of node {} is too old", state.node_name(node)),
         Gap::NodeDown(node) => format!("node {} is down", state.node_name(node)),
         Gap::Missing => "no node has it".to_owned(),
+        Gap::Excluded => "it has x-wharf-restore-point: false".to_owned(),
         Gap::NoEarlierRelease => {
             let remedy = match data {
                 DataId::Volume(name) => format!("to keep a copy first: wharf volume snapshot {name}"),
@@ -157,19 +136,27 @@ pub fn describe_return(
 ) {
     let stack = &planned.rollback.spec.name;
     let warn = |text: String| PlannedNote::warning(NoteKind::Data, stack, text);
+    let losers = Vec::from_iter(planned.losers.iter().map(String::as_str)).join(", ");
+    let losers = if losers.is_empty() { losers } else { format!(" by {losers}") };
     let mut notes = vec![warn(format!(
-        "the restore point replaces the data of {}, while the application is stopped. This sets aside {}: a new \
-         point keeps them, so the return can be taken back",
+        "the restore point replaces the data of {}, while the application is stopped. This sets aside {}{losers}: \
+         a new point keeps them, so the return can be taken back",
         name_data(&returned.data),
         returned.describe_writes()
     ))];
     if let Some(text) = warn_of_origin(state, planned) {
         notes.insert(0, warn(text));
     }
-    let gaps = planned.gaps.iter();
-    notes.extend(
-        gaps.map(|(data, _)| warn(format!("{data} is not in the restore point, so it stays as it is"))),
-    );
+    notes.extend(planned.left.iter().map(|data| {
+        warn(format!("{data} is not in the restore point, so it stays as it is, perhaps migrated"))
+    }));
+    if !planned.spared.is_empty() {
+        let text = format!(
+            "the data of other applications stays as it is: {}",
+            name_data(&to_names(planned.spared.iter()))
+        );
+        notes.push(PlannedNote::note(NoteKind::Data, stack, text));
+    }
     notes.extend(planned.changed_secrets.iter().map(|name| {
         warn(format!(
             "secret {name} has changed since the restore point. If it is a password, the earlier data has the \

@@ -25,7 +25,7 @@ pub fn list_volume_points<'a>(state: &'a State, name: &str) -> Vec<VolumePoint<'
     let data = DataId::Volume(name.into());
     let id = state.find_volume_id(&data);
     let mut found = Vec::new();
-    for stack in state.stacks() {
+    for stack in state.list_point_owners() {
         for (release, point) in
             stack.list_points().filter(|(_, point)| point.is_kept() || point.is_in_progress())
         {

@@ -1,17 +1,24 @@
 //! The steps of restore points, and what other commands mean for them.
 //!
-//! * `planning`: the point of a new release; `coverage`: its data; `application`: its services, and who else
-//!   can write; `newcomers`: what its new services mean for the data
+//! * `planning`: the point of a new release; `reach`: whose data the new images can change; `coverage`: that
+//!   data; `application`: its services, and who else can write; `newcomers`: what new services mean for it
+//! * `removals`: the release that records the removal of a stack with data
+//! * `legacy`: the plans of feature level 9
 //! * `steps`: the command with which the leader records the end of a step
 
 mod application;
 mod coverage;
+mod legacy;
 mod newcomers;
 mod planning;
+mod reach;
+mod removals;
 pub(super) mod steps;
 
-pub(crate) use application::{find_lost_task, find_outsider, is_entry};
+pub(crate) use application::{find_lost_task, find_outsider, is_entry, is_server};
 pub use coverage::{MAX_HOST_PATH_BYTES, MAX_PROJECT_PATH_BYTES};
+pub(crate) use reach::list_users;
+pub(super) use removals::record_removals;
 
 use super::rules::EventsResult;
 use crate::{
@@ -126,10 +133,13 @@ fn derive_release(
     if let Some(stack) = after.stack(name)
         && let Some(release) = stack.releases.last()
     {
-        let plan = planning::Plan { before: state, state: &after, stack, release, inherited };
+        let first = inherited.map_or_else(|| removals::find_first_unseen(stack), |point| point.first);
+        let plan = planning::Plan { before: state, state: &after, stack, release, inherited, first };
         let point = match source {
             Some(source) => plan.plan_return(source),
-            None => plan.plan_update(is_declined),
+            // After a failure, the way back must not wait. It is only taken if it is no risk for the data.
+            None if release.origin == ReleaseOrigin::Rollback && inherited.is_none() => None,
+            None => legacy::plan_update(plan, is_declined),
         };
         let failed_return = inherited.filter(|earlier| {
             earlier.is_automatic() && !earlier.failure.is_empty() && release.origin == ReleaseOrigin::Rollback

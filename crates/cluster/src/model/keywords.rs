@@ -220,6 +220,7 @@ keywords!(
     super::ReleaseOrigin, None,
     Self::Existing => "existing", Self::Apply => "apply", Self::Service => "service", Self::Restart => "restart",
     Self::Commit => "commit", Self::Image => "image", Self::Undo => "undo", Self::Rollback => "rollback",
+    Self::Removal => "down",
 );
 keywords!(
     super::ReleaseOutcome, None,

@@ -106,6 +106,8 @@ pub enum ReleaseOrigin {
     Undo,
     /// The cluster went back after a failure.
     Rollback,
+    /// The stack was removed, and its data has stayed.
+    Removal,
 }
 
 impl ReleaseOrigin {
@@ -238,6 +240,13 @@ pub struct RollbackHints {
     pub skips_point: bool,
 }
 
+impl RollbackHints {
+    /// Returns whether two builds are known to have different base images.
+    pub(crate) fn has_other_base(&self, other: &RollbackHints) -> bool {
+        !self.base_image.is_empty() && !other.base_image.is_empty() && self.base_image != other.base_image
+    }
+}
+
 impl Release {
     /// Returns whether the leader still judges its services.
     #[must_use]
@@ -277,6 +286,21 @@ impl Stack {
         self.releases.iter().map(Arc::as_ref).find(|release| release.number == number)
     }
 
+    /// Returns whether this is the record of a removed stack.
+    #[must_use]
+    pub fn is_removed(&self) -> bool {
+        self.releases.last().is_some_and(|last| last.origin == ReleaseOrigin::Removal)
+    }
+
+    /// Returns whether one of these releases has created the stack, or is the oldest that it lists. To take
+    /// that back would leave no service.
+    pub(crate) fn begins_with_any(&self, numbers: &BTreeSet<u64>) -> bool {
+        let successors = self.releases.iter().zip(self.releases.iter().skip(1));
+        let recreations = successors.filter(|(earlier, _)| earlier.origin == ReleaseOrigin::Removal);
+        let mut beginnings = self.releases.first().into_iter().chain(recreations.map(|(_, next)| next));
+        beginnings.any(|release| numbers.contains(&release.number))
+    }
+
     /// Returns the releases before the last change that are known to work, newest first. An undo returns to
     /// them by default, and advice names them. An undone release counts while its undo has not worked.
     pub fn list_ways_back(&self) -> impl Iterator<Item = &Release> {
@@ -288,6 +312,7 @@ impl Stack {
         // Taking back a restart would not help.
         let earlier = releases.skip_while(|last: &&Release| last.origin == ReleaseOrigin::Restart).skip(1);
         earlier.filter(move |release| match release.outcome {
+            _ if release.origin == ReleaseOrigin::Removal => false,
             ReleaseOutcome::Good => true,
             ReleaseOutcome::Undone => {
                 release.has_worked()

@@ -20,10 +20,17 @@ use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
+    time::Duration,
 };
 
-/// Label of a service. `true` asks for points also if the image is built, and for all its data whatever the
-/// size. With `false`, its new images cause no point.
+/// Size limit of the data that a point can do without.
+pub const MAX_OPTIONAL_BYTES: u64 = 10 << 30;
+/// Time for which a point stays.
+pub const POINT_LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600);
+
+/// Label of a service or a volume. With `true`, a service's points have all its data whatever the size, and
+/// hold the clients of an own build too. With `false`, its new images cause no point, and points leave a
+/// volume out.
 pub const RESTORE_POINT_LABEL: &str = "wharf.restore-point";
 
 /// Restore point of a release.
@@ -45,6 +52,10 @@ pub struct RestorePoint {
     /// Data that it has. Empty once the nodes have deleted it.
     #[serde(skip_serializing_if = "is_default")]
     pub data: Vec<PointData>,
+    /// Data that the new images may change, whether the point has it or not. The rest of `data` belongs to
+    /// other applications, and is only kept in case that guess is wrong. `None` stands for all data and gaps.
+    #[serde(skip_serializing_if = "is_default")]
+    pub affected: Option<BTreeSet<DataId>>,
     /// Written data that it lacks.
     #[serde(skip_serializing_if = "is_default")]
     pub gaps: Vec<(DataId, Gap)>,
@@ -125,6 +136,12 @@ pub struct PointData {
 }
 
 impl PointData {
+    /// Returns whether the point leaves the data out if the node has no room for it.
+    #[must_use]
+    pub fn is_optional(&self) -> bool {
+        self.size_limit == Some(MAX_OPTIONAL_BYTES)
+    }
+
     /// Returns the number of files above which the data is left out: 100,000 for each 10 GiB of its limit.
     #[must_use]
     pub fn find_file_limit(&self) -> Option<u64> {
@@ -171,8 +188,10 @@ pub enum Gap {
     /// It is a directory of the host with more than this number of bytes, or with too many files. Or it
     /// cannot be read, or overlaps the node's volumes.
     TooLarge(u64),
-    /// The stack was removed since the data was written, so it has no release to which it could return.
+    /// The stack was removed since the data was written. Only points of feature level 9 have this reason.
     NoEarlierRelease,
+    /// The volume's settings leave it out.
+    Excluded,
 }
 
 /// Reason why data does not return by itself. Services are named within their stack.
@@ -204,6 +223,14 @@ pub enum ReturnObstacle {
     Recovered,
     /// The release takes another one back.
     IsUndo,
+    /// The new images are the project's own builds, which are deployed too often to hold clients back.
+    OwnBuild,
+    /// This service has data, and goes on running. It may be a database, or write to one.
+    Undeclared(String),
+    /// The cluster knows no earlier version of the stack.
+    NoEarlierVersion,
+    /// All data of the point belongs to other applications.
+    NoOwnData,
 }
 
 impl fmt::Display for ReturnObstacle {
@@ -227,6 +254,10 @@ impl fmt::Display for ReturnObstacle {
             ReturnObstacle::ClientsAdmitted => f.write_str("clients may have written since the update"),
             ReturnObstacle::Recovered => f.write_str("the cluster was recovered during the update"),
             ReturnObstacle::IsUndo => f.write_str("the cluster never rolls an undo back"),
+            ReturnObstacle::OwnBuild => f.write_str("an own build holds no clients back"),
+            ReturnObstacle::Undeclared(name) => write!(f, "{name} has data, and is not in depends_on"),
+            ReturnObstacle::NoEarlierVersion => f.write_str("the stack has no earlier version"),
+            ReturnObstacle::NoOwnData => f.write_str("it belongs to other applications"),
         }
     }
 }
@@ -257,6 +288,13 @@ impl RestorePoint {
         self.restores.as_ref().is_some_and(|restored| restored.is_automatic)
     }
 
+    /// Returns whether nodes may give the point up even before the stack runs again, and do not know that yet.
+    /// It then has only the data that a failed update has left.
+    #[must_use]
+    pub fn can_settle_early(&self) -> bool {
+        self.step == PointStep::Starting && self.is_automatic() && self.affected.is_some() && !self.is_settled
+    }
+
     /// Returns whether the stack can get its data back.
     #[must_use]
     pub fn is_kept(&self) -> bool {
@@ -276,10 +314,33 @@ impl RestorePoint {
             || (self.restores.is_some() && self.dependencies.contains(name))
     }
 
-    /// Returns whether it has this data.
+    /// Returns whether the new images may change this data.
+    #[must_use]
+    pub fn affects(&self, data: &DataId) -> bool {
+        self.affected.as_ref().is_none_or(|affected| affected.contains(data))
+    }
+
+    /// Returns the data that it has, and that the new images may change.
+    pub fn list_own_data(&self) -> impl Iterator<Item = &PointData> {
+        self.data.iter().filter(|entry| self.affects(&entry.data))
+    }
+
+    /// Returns the data that the new images may change, also if the point lacks it.
+    pub fn list_affected(&self) -> impl Iterator<Item = &DataId> {
+        let all = self.data.iter().map(|entry| &entry.data).chain(self.gaps.iter().map(|(data, _)| data));
+        all.filter(|data| self.affects(data)).chain(self.affected.iter().flatten())
+    }
+
+    /// Returns whether a return to it brings this data back.
     #[must_use]
     pub fn covers(&self, data: &DataId) -> bool {
-        self.data.iter().any(|entry| entry.data == *data)
+        self.list_own_data().any(|entry| entry.data == *data)
+    }
+
+    /// Returns whether the versions of its release were allowed to start on the data.
+    #[must_use]
+    pub fn has_released_data(&self) -> bool {
+        self.taken.is_some() || self.step == PointStep::Skipped
     }
 }
 

@@ -38,7 +38,7 @@ fn restarts_despite_full_disk(context: &Context<'_>, task: &Task) -> bool {
 pub(super) fn has_caused_end(context: &Context<'_>, ended: &Task) -> bool {
     let has_prevented_start = || !ended.status.has_started() && has_trouble(context, ended);
     matches!(ended.status.state, TaskState::Failed | TaskState::Rejected)
-        && (ended.status.node_trouble || has_prevented_start())
+        && (context.state.blames_node(ended) || has_prevented_start())
 }
 
 fn has_trouble(context: &Context<'_>, task: &Task) -> bool {

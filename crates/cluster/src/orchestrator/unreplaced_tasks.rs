@@ -38,7 +38,7 @@ pub(super) fn describe_end(state: &State, task: &Task) -> String {
 
 /// Returns the last task of a slot that keeps failing.
 fn find_repeated_failure<'a>(state: &'a State, service: &Service) -> Option<&'a Arc<Task>> {
-    state.slots_of(service.id).find_map(|(_, tasks)| select_repeated_failures(service, tasks)?.pop())
+    state.slots_of(service.id).find_map(|(_, tasks)| select_repeated_failures(state, service, tasks)?.pop())
 }
 
 /// Returns the tasks whose ends show that a slot keeps failing, oldest first; none if no slot does. This is
@@ -48,7 +48,8 @@ fn find_repeated_failure<'a>(state: &'a State, service: &Service) -> Option<&'a 
 /// change for failures that came after it.
 #[must_use]
 pub fn list_repeated_failures(state: &State, service: &Service) -> Vec<TaskId> {
-    let slots = state.slots_of(service.id).filter_map(|(_, tasks)| select_repeated_failures(service, tasks));
+    let slots =
+        state.slots_of(service.id).filter_map(|(_, tasks)| select_repeated_failures(state, service, tasks));
     let latest = slots.max_by_key(|failures| failures.first().map(|task| task.status.since));
     latest.into_iter().flatten().map(|task| task.id).collect()
 }
@@ -56,6 +57,7 @@ pub fn list_repeated_failures(state: &State, service: &Service) -> Vec<TaskId> {
 /// Returns the last `MAX_SLOT_FAILURES` of a slot's `tasks` in which the current version has ended, if it has
 /// ended so often, and has not completed as intended. Ends that a node has caused do not count.
 fn select_repeated_failures<'a>(
+    state: &State,
     service: &Service,
     mut tasks: Vec<&'a Arc<Task>>,
 ) -> Option<Vec<&'a Arc<Task>>> {
@@ -64,7 +66,7 @@ fn select_repeated_failures<'a>(
         service.spec.mode.is_job() || service.spec.template.restart.condition != RestartCondition::Any;
     tasks.retain(|task| {
         let is_current = task.template_version == service.template_version && task.created >= started;
-        is_current && ended_by_itself(task) && !task.status.node_trouble
+        is_current && ended_by_itself(task) && !state.blames_node(task)
     });
     let failures = tasks.split_off(tasks.len().checked_sub(MAX_SLOT_FAILURES)?);
     let has_succeeded = is_meant_to_end && failures.last()?.status.state == TaskState::Complete;

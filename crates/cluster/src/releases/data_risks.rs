@@ -383,13 +383,8 @@ fn can_convert(started: &ServiceSpec, restored: &ServiceSpec, is_renamed: bool) 
     // `wharf update --image` keeps the hints, whatever image it names.
     let is_own_build = started.rollback_hints.is_built
         && (is_renamed || get_repository(started) == get_repository(restored))
-        && !has_other_base(started, restored);
+        && !started.rollback_hints.has_other_base(&restored.rollback_hints);
     is_other_image(get_image(started), get_image(restored)) && !is_own_build
-}
-
-fn has_other_base(first: &ServiceSpec, second: &ServiceSpec) -> bool {
-    let (first, second) = (&first.rollback_hints.base_image, &second.rollback_hints.base_image);
-    !first.is_empty() && !second.is_empty() && first != second
 }
 
 fn is_other_image(first: &str, second: &str) -> bool {
@@ -398,7 +393,7 @@ fn is_other_image(first: &str, second: &str) -> bool {
 
 /// Names the image of `started` so that people can tell it from that of `restored`.
 fn describe_image(started: &ServiceSpec, restored: &ServiceSpec) -> String {
-    if has_other_base(started, restored) {
+    if started.rollback_hints.has_other_base(&restored.rollback_hints) {
         return format!("a build from {}", started.rollback_hints.base_image);
     }
     strip_digest(get_image(started)).to_owned()

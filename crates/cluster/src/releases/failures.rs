@@ -85,7 +85,7 @@ pub(crate) fn plan_automatic_rollback(
     if !is_wanted {
         return Ok(None);
     }
-    if stack.releases.first().is_some_and(|oldest| releases.contains(&oldest.number)) {
+    if stack.begins_with_any(&releases) {
         return Err(RollbackObstacle::NoEarlierVersion);
     }
     if let Some((commit, _)) = cause.filter(|(release, _)| release.commit.is_some())
@@ -95,7 +95,7 @@ pub(crate) fn plan_automatic_rollback(
     }
     let forces_subject = shares_all_data_with_canary(state, service);
     let scope =
-        Scope { state, stack, releases: &releases, subject: Some(name), forces_subject, restores: None };
+        Scope { state, stack, releases: &releases, subject: Some(name), forces_subject, returned: None };
     let failure = Failure { service: name.to_owned(), message: message.to_owned() };
     let (mut rollback, targets) = plan_rollback(scope, /* chosen */ None, Some(&failure))
         .map_err(|rejection| RollbackObstacle::Refused(rejection.to_string()))?;

@@ -92,7 +92,7 @@ fn create_rollback(
         undoes: scope.releases.clone(),
         named: scope.subject.filter(|_| failure.is_none()).map(str::to_owned),
         failure,
-        restores: scope.restores,
+        restores: scope.returned.map(|returned| returned.source),
         ..Rollback::default()
     };
     // The finished release of a named service counts as undone if it has changed no other service.
@@ -113,6 +113,7 @@ fn create_rollback(
             services.remove(&name);
             continue;
         };
+        replace_deleted_files(scope, &mut spec);
         if service.is_some_and(|service| *service.spec == spec) {
             continue;
         }
@@ -137,6 +138,24 @@ fn create_rollback(
         }
     }
     Ok(rollback)
+}
+
+/// Gives a spec from before the removal of its stack the present contents of its secrets and configs, where the
+/// removal has deleted others. The return of the data must not fail for their sake.
+fn replace_deleted_files(scope: Scope<'_>, spec: &mut ServiceSpec) {
+    let Scope { state, stack, .. } = scope;
+    let is_removal =
+        |number: &u64| stack.release(*number).is_some_and(|own| own.origin == ReleaseOrigin::Removal);
+    if scope.returned.is_none() || !scope.releases.iter().any(is_removal) {
+        return;
+    }
+    for file in &mut spec.template.container.files {
+        if state.file_version(file.kind, &file.source, &file.version).is_none()
+            && let Some(stored) = state.file(file.kind, &file.source)
+        {
+            file.version = stored.current.to_string();
+        }
+    }
 }
 
 /// Gives the service that a user has named its present dependencies in place of those that are gone, as after

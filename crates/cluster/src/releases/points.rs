@@ -9,7 +9,8 @@ pub(super) mod returns;
 mod work;
 
 pub use crate::handlers::{MAX_HOST_PATH_BYTES, MAX_PROJECT_PATH_BYTES};
-pub use expiry::{Chore, ChoreKind, KEPT_POINTS, POINT_LIFETIME, find_next_expiry, list_chores};
+pub use crate::model::POINT_LIFETIME;
+pub use expiry::{Chore, ChoreKind, KEPT_POINTS, find_next_expiry, list_chores};
 pub use returns::{
     ReturnOffer, ReturnPlan, check_no_automatic_return, find_point_with_data, find_restorable_time,
     find_return_offer, has_data_returned, plan_return,

@@ -5,7 +5,7 @@ use super::data_risks::DataRisk;
 use crate::{
     model::{Progress, ReleaseOrigin, Service, ServiceChange, ServiceName, ServiceSpec, Stack},
     planted_bugs::{self, Bug},
-    state::State,
+    state::{ReturnScope, State},
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -56,8 +56,8 @@ pub(super) struct Scope<'a> {
     pub(super) subject: Option<&'a str>,
     /// True if the subject returns even if that is a risk for its data.
     pub(super) forces_subject: bool,
-    /// Number of the release whose restore point the stack gets back.
-    pub(super) restores: Option<u64>,
+    /// Data of a restore point that the stack gets back.
+    pub(super) returned: Option<&'a ReturnScope<'a>>,
 }
 
 impl<'a> Scope<'a> {
@@ -67,17 +67,15 @@ impl<'a> Scope<'a> {
 
     /// Returns whether a service belongs to the application whose data returns.
     pub(super) fn gets_data_back(self, name: &str) -> bool {
-        let point = self.restores.and_then(|number| self.stack.release(number)?.point.as_deref());
-        point.is_some_and(|point| point.list_members().any(|member| member == name))
+        self.returned.is_some_and(|returned| returned.members.contains(name))
     }
 
     /// Returns whether the data of a risk returns. A point does not list a service that its release has
     /// removed, as by a rename.
     pub(super) fn restores_data_of(self, risk: &DataRisk) -> bool {
         let name = &*risk.service.service;
-        let point = self.restores.and_then(|number| self.stack.release(number)?.point.as_deref());
         self.gets_data_back(name)
-            || (self.find_service(name).is_none() && point.is_some_and(|point| point.covers(&risk.data)))
+            || (self.find_service(name).is_none() && self.returned.is_some_and(|own| own.has(&risk.data)))
     }
 
     /// Returns whether the changes of a service that are taken back are all still waiting for their point.
@@ -86,7 +84,7 @@ impl<'a> Scope<'a> {
             point.holds_versions()
                 && point.services.contains_key(name)
                 && self.releases.first() == Some(&point.first)
-                && self.restores.is_none()
+                && self.returned.is_none()
         })
     }
 

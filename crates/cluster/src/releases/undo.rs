@@ -144,7 +144,7 @@ pub(super) fn plan_stack_undo(
         let later = stack.releases.iter().map(|release| release.number);
         let releases: BTreeSet<u64> = later.filter(|later| *later > number).collect();
         let scope =
-            Scope { state, stack, releases: &releases, subject: None, forces_subject: false, restores: None };
+            Scope { state, stack, releases: &releases, subject: None, forces_subject: false, returned: None };
         let (rollback, _) = plan_rollback(scope, /* chosen */ None, /* failure */ None)?;
         let Some(reason) = explain_no_change(scope, &rollback) else { return Ok((number, rollback)) };
         // An even older release would take back more than the user expects.
@@ -176,7 +176,7 @@ pub(super) fn plan_service_undo(
     let version = choose_version(service, to)?;
     let short_name = &*name.service;
     let mut releases = list_abandoned(state, stack, short_name);
-    if stack.releases.first().is_some_and(|oldest| releases.contains(&oldest.number)) {
+    if stack.begins_with_any(&releases) {
         releases.clear();
     }
     let scope = Scope {
@@ -185,7 +185,7 @@ pub(super) fn plan_service_undo(
         releases: &releases,
         subject: Some(short_name),
         forces_subject: true,
-        restores: None,
+        returned: None,
     };
     let targets = scope.find_targets(&Limits::new());
     let returned = targets.get(short_name).and_then(|target| target.spec.as_ref());

@@ -10,7 +10,7 @@ use crate::{
     event::Event,
     model::{
         DataId, HeldService, Mode, PointData, PointStep, Release, RestorePoint, ReturnObstacle, Service,
-        Task, TaskState, Volume,
+        Task, TaskState, TroubleCause, Volume,
     },
     planted_bugs::{self, Bug},
 };
@@ -77,6 +77,21 @@ impl State {
         self.find_point_of(service).is_some_and(|point| {
             point.step == PointStep::Starting && point.services.contains_key(&*service.name.service)
         })
+    }
+
+    /// Returns whether a task has failed because of its node. A new version that has run without clients, and
+    /// ended on a full disk, has probably filled it with its migration. Its data can return without a loss.
+    pub(crate) fn blames_node(&self, task: &Task) -> bool {
+        let has_filled_disk = || {
+            let node = task.node.and_then(|node| self.node(node));
+            task.status.has_started()
+                && node.is_some_and(|node| node.description.trouble_cause == Some(TroubleCause::Disk))
+                && self.service(task.service).is_some_and(|service| {
+                    self.awaits_admission(service)
+                        && self.find_point_of(service).is_some_and(|point| point.restores.is_none())
+                })
+        };
+        task.status.node_trouble && !has_filled_disk()
     }
 
     /// Returns whether the tasks of a template version get a node before their dependencies are ready. Their
@@ -236,8 +251,8 @@ impl Domain for Points {
 
     fn describe(&self, state: &State, event: &Event) -> Option<Content> {
         let Event::PointChanged { stack, number, point } = event else { return None };
-        let earlier = state.stack(stack)?.release(*number)?.point.as_deref()?;
-        let owner = state.stack(stack)?;
+        let owner = state.find_point_owner(stack)?;
+        let earlier = owner.release(*number)?.point.as_deref()?;
         let shown = owner.find_point_number(point);
         let (action, message) = match (point.step, &point.restores) {
             (step, _) if step == earlier.step => return None,

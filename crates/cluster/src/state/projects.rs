@@ -94,7 +94,7 @@ fn list_needed_versions<'a>(state: &'a State, stack: &Arc<str>) -> Vec<&'a str> 
     let templates = services.flat_map(|service| service.templates.values());
     let mounted = templates.flat_map(|template| template.spec.container.project_versions());
     let mut versions: Vec<&str> = mounted.chain(state.project_version(stack)).collect();
-    if let Some(stack) = state.stack(stack) {
+    if let Some(stack) = state.find_point_owner(stack) {
         versions.extend(stack.list_reversible_releases().map(|release| release.earlier_project.as_str()));
         versions
             .extend(stack.list_earlier_specs().flat_map(|spec| spec.template.container.project_versions()));

@@ -96,7 +96,9 @@ impl State {
     #[must_use]
     pub fn images_in_use(&self) -> BTreeSet<&str> {
         let templates = self.services().flat_map(|service| service.templates.values());
-        let earlier = self.list_earlier_specs().flat_map(|spec| spec.template.container.list_images());
+        let removed = self.list_recently_removed_stacks().flat_map(|stack| stack.list_earlier_specs());
+        let earlier = self.list_earlier_specs().chain(removed);
+        let earlier = earlier.flat_map(|spec| spec.template.container.list_images());
         templates.flat_map(|template| template.spec.container.list_images()).chain(earlier).collect()
     }
 

@@ -4,7 +4,7 @@ use super::{
     ReconcileQueue, State,
     domain::{Domain, change, get_mut},
     history::Content,
-    legacy,
+    legacy, release_limit,
 };
 use crate::{
     command::ProgressReport,
@@ -16,12 +16,6 @@ use crate::{
     },
 };
 use std::sync::Arc;
-
-/// Number of releases that a stack lists. It keeps more while none of the later ones is good, or while a
-/// service has not finished the change of the oldest one.
-const KEPT_RELEASES: usize = 10;
-/// Largest number of releases that a stack lists, besides an open one for each service.
-const MAX_RELEASES: usize = 30;
 
 impl State {
     /// Returns the listed release with which the cluster has begun the present rollback of a service.
@@ -115,7 +109,7 @@ pub(super) fn edit_release(
     number: u64,
     edit: impl FnOnce(&mut Release),
 ) {
-    change(&mut state.stacks, stack, |stack| {
+    change(state.find_stack_records(stack), stack, |stack| {
         if let Some(release) = stack.releases.iter_mut().find(|release| release.number == number) {
             edit(Arc::make_mut(release));
         }
@@ -132,49 +126,10 @@ fn begin(state: &mut State, name: &Arc<str>, release: &Release) {
     let mut release = release.clone();
     settle(&mut release, state.now);
     releases.push(Arc::new(release));
-    // Clients of Docker's API open a release for each service.
-    let open = releases.iter().filter(|release| is_open(release)).count();
-    let limit = MAX_RELEASES + state.services_of(name).take(open).count();
-    while releases.len() > limit
-        || (is_oldest_dispensable(&releases)
-            && !releases.first().is_some_and(|oldest| has_needed_baseline(state, stack, oldest)))
-    {
-        releases.remove(0);
-    }
+    release_limit::enforce(state, stack, &mut releases);
     if let Some(stack) = get_mut(&mut state.stacks, name) {
         stack.releases = releases;
     }
-}
-
-fn is_open(release: &Release) -> bool {
-    release.outcome == ReleaseOutcome::Open
-}
-
-/// Returns whether the later releases can do without the oldest one. An open release can only be rolled back
-/// while it is listed, and is not the oldest.
-pub(super) fn is_oldest_dispensable(releases: &[Arc<Release>]) -> bool {
-    releases.len() > KEPT_RELEASES
-        && !releases.iter().take(2).any(|oldest| is_open(oldest))
-        && releases.iter().skip(1).any(|later| later.outcome == ReleaseOutcome::Good)
-        && !is_needed_by_point(releases)
-}
-
-/// Returns whether a restore point needs the oldest release, to return to it or to be deleted.
-fn is_needed_by_point(releases: &[Arc<Release>]) -> bool {
-    let Some(second) = releases.get(1) else { return false };
-    let mut points = releases.iter().filter_map(|release| release.point.as_deref());
-    points.any(|point| !point.data.is_empty() && point.first <= second.number)
-}
-
-/// Returns whether `release` has the baseline of a service whose last change is not known to work.
-fn has_needed_baseline(state: &State, stack: &Stack, release: &Release) -> bool {
-    let is_needed = |name: &String| {
-        stack.list_watched_changes(name).next().is_some()
-            && state.service_named(&ServiceName::new(&stack.name, name)).is_some_and(|service| {
-                state.find_last_changes(service).releases.is_some_and(|all| *all.start() == release.number)
-            })
-    };
-    release.services.keys().any(is_needed)
 }
 
 /// Ends the judging of the services of `earlier` whose tasks `next` replaces.

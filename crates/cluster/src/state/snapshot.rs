@@ -57,6 +57,8 @@ pub enum SnapshotItem {
     RemovedNode(Arc<RemovedNode>),
     /// Record of one stack.
     Stack(Arc<Stack>),
+    /// Record of a removed stack whose data has stayed.
+    RemovedStack(Arc<Stack>),
     /// Record of one service.
     Service(Arc<Service>),
     /// Record of one task.
@@ -154,6 +156,7 @@ impl SnapshotItem {
             | SnapshotItem::ProjectContent(..)
             | SnapshotItem::RemovedAccount(_)
             | SnapshotItem::RemovedNode(_)
+            | SnapshotItem::RemovedStack(_)
             | SnapshotItem::Audit(_)
             | SnapshotItem::AuditServer(_)
             | SnapshotItem::Silence(_)
@@ -171,7 +174,7 @@ impl SnapshotItem {
         match self {
             SnapshotItem::Cluster(info) => cluster::redact_cluster(info),
             SnapshotItem::Token(_, token) => cluster::redact_token(token),
-            SnapshotItem::Stack(stack) => {
+            SnapshotItem::Stack(stack) | SnapshotItem::RemovedStack(stack) => {
                 let stack = Arc::make_mut(stack);
                 stack.volumes.values_mut().for_each(volumes::redact_volume);
                 for release in stack.releases.iter_mut().map(Arc::make_mut) {
@@ -229,6 +232,7 @@ impl State {
             nodes,
             removed_nodes,
             stacks,
+            removed_stacks,
             services,
             tasks,
             files,
@@ -288,6 +292,7 @@ impl State {
             .chain(nodes.values().cloned().map(SnapshotItem::Node))
             .chain(removed_nodes.iter().cloned().map(SnapshotItem::RemovedNode))
             .chain(stacks.values().cloned().map(SnapshotItem::Stack))
+            .chain(removed_stacks.values().cloned().map(SnapshotItem::RemovedStack))
             .chain(services.values().cloned().map(SnapshotItem::Service))
             .chain(tasks.values().cloned().map(SnapshotItem::Task))
             .chain(files.values().cloned().map(SnapshotItem::File))
@@ -344,6 +349,9 @@ impl State {
             SnapshotItem::Node(node) => nodes::restore(self, node),
             SnapshotItem::RemovedNode(node) => self.removed_nodes.push_back(node),
             SnapshotItem::Stack(stack) => drop(self.stacks.insert(stack.name.as_str().into(), stack)),
+            SnapshotItem::RemovedStack(stack) => {
+                self.removed_stacks.insert(stack.name.as_str().into(), stack);
+            }
             SnapshotItem::Service(service) => services::restore(self, service),
             SnapshotItem::Task(task) => tasks::restore(self, task),
             SnapshotItem::File(file) => drop(self.files.insert((file.kind, file.name.clone()), file)),

@@ -91,7 +91,7 @@ fn visit_records(item: &mut SnapshotItem, visit: Visit<'_>) {
             let node = Arc::make_mut(node);
             visit_all([&mut node.joined, &mut node.status.since], visit);
         }
-        SnapshotItem::Stack(stack) => {
+        SnapshotItem::Stack(stack) | SnapshotItem::RemovedStack(stack) => {
             let stack = Arc::make_mut(stack);
             visit_all([&mut stack.created, &mut stack.updated], visit);
             visit_all(stack.failed_build.as_mut().map(|build| &mut Arc::make_mut(build).at), visit);

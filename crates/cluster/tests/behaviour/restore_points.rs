@@ -1,5 +1,10 @@
 //! Restore points of releases: which data they have, who stops, when data returns, and when they expire.
 
+mod history;
+mod obstacles;
+mod reach;
+mod removals;
+
 use crate::{
     data_rollbacks::create_writer,
     dependencies::add_dependency,
@@ -17,8 +22,8 @@ use wharf_cluster::{
         StackSpec, Switch,
     },
     releases::points::{
-        ChoreKind, KEPT_POINTS, MAX_HOST_PATH_BYTES, POINT_LIFETIME, explain_wait, find_return_offer,
-        list_chores, plan_return, preview_point, report,
+        ChoreKind, KEPT_POINTS, MAX_HOST_PATH_BYTES, POINT_LIFETIME, ReturnPlan, explain_wait,
+        find_return_offer, list_chores, plan_return, preview_point, report,
     },
     releases::{plan_service_undo, plan_stack_acceptance, plan_stack_undo},
     routing::list_route_ports,
@@ -93,6 +98,20 @@ fn run_to(world: &mut World, step: PointStep) {
     }
 }
 
+/// Takes the stack back with its data, to a release or by default.
+fn return_to(world: &mut World, to: Option<u64>) -> ReturnPlan {
+    let plan = plan_return(&world.state, "shop", to).unwrap();
+    world.request(Command::RollBack { rollback: Box::new(plan.rollback.clone()) }).unwrap();
+    run_to(world, PointStep::Replacing);
+    assert_eq!(BTreeSet::from_iter(get_point(world).data.into_iter().map(|entry| entry.data)), plan.data);
+    world.run_for(MINUTE);
+    plan
+}
+
+fn name_all<'a>(data: impl IntoIterator<Item = &'a DataId>) -> Vec<&'a str> {
+    data.into_iter().map(DataId::as_str).collect()
+}
+
 fn list_outcomes(world: &World) -> Vec<ReleaseOutcome> {
     get_stack(world).releases.iter().map(|release| release.outcome).collect()
 }
@@ -135,7 +154,7 @@ fn a_point_is_quiet_only_if_its_data_could_return_by_itself() {
 }
 
 #[test]
-fn one_setting_asks_for_the_point_of_a_build_and_of_a_large_path() {
+fn a_build_gets_a_point_and_one_setting_lifts_the_limit_of_a_path() {
     let plan = |wish: Option<&str>, is_built: bool| {
         let point = plan_update(|spec| {
             edit(spec, "app", |app| {
@@ -147,7 +166,7 @@ fn one_setting_asks_for_the_point_of_a_build_and_of_a_large_path() {
         point.map(|point| point.data.last().unwrap().size_limit)
     };
     assert_eq!(plan(None, false), Some(Some(MAX_HOST_PATH_BYTES)));
-    assert_eq!(plan(None, true), None);
+    assert_eq!(plan(None, true), Some(Some(MAX_HOST_PATH_BYTES)));
     assert_eq!(plan(Some("true"), true), Some(None));
     assert_eq!(plan(Some("false"), false), None);
 }
@@ -348,7 +367,7 @@ fn a_failed_point_takes_its_release_back_before_anything_new_has_started() {
 }
 
 #[test]
-fn a_second_release_takes_over_a_point_and_a_stop_opens_it() {
+fn a_second_release_takes_over_a_point_and_a_stop_leaves_it_closed() {
     let mut world = start_wiki(1);
     world.request(to_command(create_wiki("wiki:2"))).unwrap();
     run_to(&mut world, PointStep::Stopping);
@@ -358,7 +377,7 @@ fn a_second_release_takes_over_a_point_and_a_stop_opens_it() {
     let switch = |switch| Command::SwitchServices { stack: "shop".to_owned(), services: Vec::new(), switch };
     world.request(switch(Switch::Stop { timeout: None })).unwrap();
     world.run_for(MINUTE);
-    assert_eq!(get_point(&world).step, PointStep::Open);
+    assert_eq!(get_point(&world).step, PointStep::Starting);
     world.request(switch(Switch::Start)).unwrap();
     world.run_for(MINUTE);
     assert_eq!(world.running_images("shop/app"), ["wiki:3"]);
@@ -399,31 +418,6 @@ fn points_expire_by_number_and_by_age_and_keep_their_releases_until_then() {
     assert_eq!(list_chores(&world.state, world.now), []);
     let chores = list_chores(&world.state, world.now.plus(POINT_LIFETIME));
     assert_eq!(Vec::from_iter(chores.iter().map(|chore| chore.kind)), [ChoreKind::Expire; KEPT_POINTS]);
-}
-
-#[test]
-fn a_return_is_refused_once_more_than_thirty_releases_have_followed() {
-    let mut world = start_wiki(1);
-    apply(&mut world, create_wiki("wiki:2"));
-    let restart = |world: &mut World| {
-        world.request(Command::RestartService { service: ServiceName::new("shop", "worker") }).unwrap();
-        world.run_for(MINUTE);
-    };
-    while get_stack(&world).version <= 30 {
-        restart(&mut world);
-    }
-    for to in [None, Some(1)] {
-        let plan = plan_return(&world.state, "shop", to).unwrap();
-        assert_eq!((plan.to, plan.rollback.restores), (1, Some(2)));
-    }
-    // The second restart also forgets the release that has the point.
-    for _ in 0..2 {
-        restart(&mut world);
-        for to in [None, Some(1)] {
-            let refusal = plan_return(&world.state, "shop", to).unwrap_err().to_string();
-            assert!(refusal.contains("restore point"), "{refusal}");
-        }
-    }
 }
 
 #[test]
@@ -480,7 +474,7 @@ fn a_renamed_service_with_another_image_returns_with_its_data() {
 }
 
 #[test]
-fn services_without_tasks_get_a_point_and_a_removed_stack_gets_the_reason_for_none() {
+fn services_without_tasks_and_removed_stacks_get_a_point() {
     let idle = plan_update(|spec| edit(spec, "app", |app| app.mode = replicated("", 0).mode));
     let idle = idle.unwrap();
     assert!(idle.covers(&DataId::parse("shop_db")));
@@ -496,7 +490,7 @@ fn services_without_tasks_get_a_point_and_a_removed_stack_gets_the_reason_for_no
     world.request(Command::RemoveStack { stack: "shop".to_owned() }).unwrap();
     world.run_for(MINUTE);
     assert_eq!(preview_point(&world.state, &to_command(create_wiki("wiki:1"))), None);
-    assert_eq!(preview_point(&world.state, &update).unwrap().gaps[0].1, Gap::NoEarlierRelease);
+    assert!(preview_point(&world.state, &update).unwrap().covers(&DataId::parse("shop_db")));
 }
 
 #[test]

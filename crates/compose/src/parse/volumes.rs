@@ -80,6 +80,12 @@ fn parse_settings(
         object.field(backup::KEY).and_then(|field| backup::parse_backup(&field, volume, root, report));
     volume.standby =
         object.field(standby::KEY).and_then(|field| standby::parse_standby(&field, volume, report));
+    if let Some(field) = object.field("x-wharf-restore-point") {
+        volume.restore_point = field.parse_boolean(report);
+        if has_placeholder(&volume.name) {
+            field.error(report, "is not possible for a volume with a placeholder in its name");
+        }
+    }
 }
 
 fn parse_driver(object: &Object<'_>, volume: &mut Volume, report: &mut Report) {

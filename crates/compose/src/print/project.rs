@@ -31,6 +31,7 @@ impl Print for Volume {
             .with_set("labels", &self.labels)
             .with("x-cluster-spec", &self.csi)
             .with("x-wharf-backup", &self.backup)
+            .with("x-wharf-restore-point", &self.restore_point)
             .with("x-wharf-standby", &self.standby)
             .into()
     }

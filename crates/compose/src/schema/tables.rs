@@ -126,6 +126,7 @@ static VOLUME: Shape = Shape {
         key("name", Value, Replace),
         key("x-cluster-spec", Object(&CLUSTER_SPEC), Deep),
         key("x-wharf-backup", Object(&BACKUP), Deep),
+        key("x-wharf-restore-point", Value, Replace),
         key("x-wharf-standby", Object(&STANDBY), Deep),
     ],
     unsupported: &[],

@@ -21,7 +21,7 @@ const LINE_WIDTH: usize = 120;
 const MEANINGS: &[(&str, &str)] = &[
     (
         "x-wharf-restore-point",
-        "With `true`, a build takes a restore point too, and no path is too large. `false` takes none.",
+        "With `false`, a service takes no restore point, and points leave a volume out. `true` lifts limits.",
     ),
     (
         "x-wharf-route",

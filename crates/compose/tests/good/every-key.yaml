@@ -94,7 +94,7 @@ volumes: {v: {driver: local, driver_opts: {type: tmpfs}, labels: {a: b}}, w: {ex
       accessibility_requirements: {requisite: [{segments: {zone: a}}], preferred: [{segments: {zone: a}}]},
       capacity_range: {required_bytes: 1G, limit_bytes: 2G}, secrets: [{key: token, secret: s}], x-wharf-id: vol-1,
       x-wharf-snapshot-opts: {tier: cold}}},
-  b: {x-wharf-backup: {repository: /backups, schedule: "30 2 * * *", time_zone: Europe/Berlin, programs: stop,
+  b: {x-wharf-restore-point: false, x-wharf-backup: {repository: /backups, schedule: "30 2 * * *", time_zone: Europe/Berlin, programs: stop,
       secrets: {password: s, access_key: s, secret_key: s, ssh_key: s, known_hosts: s},
       keep: {last: 1, hourly: 2, daily: 3, weekly: 4, monthly: 5, yearly: 6}}}}
 secrets: {s: {file: ./profiles/none.json, labels: {a: b}}, e: {environment: HOME}, x: {external: true}}

@@ -42,6 +42,7 @@ pub(super) async fn undo(visitor: &Visitor, form: &Fields) -> Result<Reply> {
         to: Some(release),
         expected_version: Some(parse_number(form, "version")?),
         with_data: !form.get("with-data").is_empty(),
+        accepts_loss: !form.get("accept-loss").is_empty(),
         ..UndoRolloutRequest::default()
     };
     visitor.api().undo_rollout(request).await?;

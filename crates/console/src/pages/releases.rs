@@ -18,7 +18,7 @@ use wharf_client::{
 use wharf_cluster::{
     access::{Action, Rights},
     diff::DifferenceKind,
-    model::ReleaseOutcome,
+    model::{ReleaseOrigin, ReleaseOutcome},
 };
 use wharf_proto::{
     display::{describe_kept, describe_origin, describe_outcome, find_verdict, shorten_image_digest},
@@ -130,7 +130,7 @@ fn render_release(
 ) -> Markup {
     let number = release.number;
     let is_current = releases.last().is_some_and(|last| last.number == number);
-    let has_worked = find_verdict(release) == "good";
+    let has_worked = find_verdict(release) == "good" && release.origin() != Some(ReleaseOrigin::Removal);
     let is_return = release.data_return.is_some();
     let (title, subtitle) = create_title(release, builds);
     let reason = describe_reason(release);
@@ -251,6 +251,7 @@ fn create_title(release: &Release, builds: &Builds) -> (String, String) {
         "rollback" => Some("Rollback"),
         "undo" => Some("Return"),
         "restart" => Some("Restart"),
+        "down" => return ("Removal of the stack".to_owned(), String::new()),
         "existing" => return ("The stack before its first release".to_owned(), String::new()),
         _ => None,
     };
@@ -306,6 +307,9 @@ pub(crate) fn render_undo_plan(stack: &str, undo: &UndoPlan) -> Markup {
         Some(returned) => ("on", returned.ask(stack, undo.to)),
         None => ("", format!("Return {stack} to release {release}? Its data stays as it is.")),
     };
+    let leaves_data = undo.data_return.as_ref().is_some_and(|returned| !returned.left.is_empty());
+    let (accept_loss, label) =
+        if leaves_data { ("on", "Accept the loss, and apply") } else { ("", "Apply this plan") };
     html! {
         div id={ "undo-" (release) } {
             @if let Some(plan) = &undo.plan {
@@ -320,8 +324,9 @@ pub(crate) fn render_undo_plan(stack: &str, undo: &UndoPlan) -> Markup {
                                 ("release", &release),
                                 ("version", &plan.version.to_string()),
                                 ("with-data", with_data),
+                                ("accept-loss", accept_loss),
                             ],
-                            "Apply this plan",
+                            label,
                             &question,
                         )) }
                         button type="button" data-dismiss { "Cancel" }

@@ -208,7 +208,7 @@ impl Trial<'_> {
             }
         }
 
-        let mut tried = spec.clone();
+        let mut tried = StackSpec { skips_point: true, ..spec.clone() };
         self.declare_awaited(&mut tried, group, earlier);
         remove_settled_labels(&mut tried, group);
         let mut plan = client.plan_stack(&tried, &intent, /* show_values */ false).await?.plan;

@@ -95,6 +95,8 @@ async fn apply(client: &Client, spec: &StackSpec) -> Result<()> {
     if spec.services.is_empty() {
         return Err(Failure::failed(format!("the cluster no longer has the files of stack {}", spec.name)));
     }
+    // Docker has just run these images on the data, and is the way back.
+    let spec = &StackSpec { skips_point: true, ..spec.clone() };
     let planned =
         client.plan_stack(spec, &wharf_proto::v1::PlanIntent::default(), /* show_values */ false).await?;
     Ok(client.apply_stack(planned.spec, planned.plan.version).await?)

@@ -61,7 +61,16 @@ pub(crate) async fn run(client: &Client, command: RolloutCommand, wait_timeout: 
             }
             follow::wait_until_running(client, &Scope::Services(vec![service]), &before, wait_timeout).await
         }
-        RolloutCommand::Undo { name, to, with_data, no_restore_point, yes, detach, show_values } => {
+        RolloutCommand::Undo {
+            name,
+            to,
+            with_data,
+            accept_loss,
+            no_restore_point,
+            yes,
+            detach,
+            show_values,
+        } => {
             let options = UndoOptions {
                 to,
                 yes,
@@ -69,7 +78,7 @@ pub(crate) async fn run(client: &Client, command: RolloutCommand, wait_timeout: 
                 disclosure: Disclosure::from_request(show_values),
             };
             let (scope, before) = if with_data {
-                releases::returns::return_with_data(client, &name, options).await?
+                releases::returns::return_with_data(client, &name, options, accept_loss).await?
             } else if let Some(stack) = names::find_stack(client, &name).await? {
                 undo::undo_stack(client, stack, options).await?
             } else {

@@ -10,6 +10,7 @@ use wharf_cluster::{
 use wharf_problems::lacks_earlier_version;
 use wharf_proto::{
     display::find_release_of,
+    point_text::name_data,
     v1::{DataReturn, Node, Release, Rollout, Service, Task},
 };
 use wharf_units::{CommandLine, text::clean_output_line};
@@ -56,7 +57,11 @@ pub fn describe_next_steps(
         let is_stuck =
             service.rollout.as_ref().is_some_and(is_incomplete) && count_reached(service) < service.desired;
         if is_stuck && offer.is_none() {
-            lines.push(if may_have_converted_data(service) {
+            lines.push(if has_started_after_point(name, releases) {
+                let stack = name.split_once('/').unwrap_or_default().0;
+                let command = advise_wharf(["rollout", "undo", stack, "--with-data"]);
+                format!("to return to the previous version with its data: {command}")
+            } else if may_have_converted_data(service) {
                 let command = advise_wharf(["rollout", "undo", name, "--yes"]);
                 format!("to return to the previous version, if its image can read the data: {command}")
             } else {
@@ -79,6 +84,17 @@ pub fn describe_next_steps(
     lines.iter().map(|line| format!("\n  {line}")).collect()
 }
 
+/// Returns whether the last change of a service has started on data that a restore point has.
+fn has_started_after_point(service: &str, releases: &[Release]) -> bool {
+    let mut pairs = releases.iter().zip(releases.iter().skip(1)).rev();
+    let last = pairs.find_map(|(earlier, release)| {
+        Some((earlier, release, release.services.iter().find(|change| change.name == service)?))
+    });
+    last.is_some_and(|(earlier, release, change)| {
+        change.progress != "waiting" && release.point.is_some() && earlier.restorable_at > 0
+    })
+}
+
 /// Returns the lines that lead back to the restore point of a release that has failed.
 fn describe_return(stack: &str, release: &Release, offer: &DataReturn, releases: &[Release]) -> Vec<String> {
     let mut lines = Vec::new();
@@ -88,7 +104,11 @@ fn describe_return(stack: &str, release: &Release, offer: &DataReturn, releases:
             clean_output_line(&offer.obstacle)
         ));
     }
-    let command = advise_wharf(["rollout", "undo", stack, "--with-data"]);
+    let acceptance = (!offer.left.is_empty()).then_some("--accept-loss");
+    if acceptance.is_some() {
+        lines.push(format!("the restore point lacks {}", name_data(&offer.left)));
+    }
+    let command = advise(&CommandLine::wharf(["rollout", "undo", stack, "--with-data"]).args(acceptance));
     let age = format_age(offer.taken);
     // After a return that has failed, the previous version does not run.
     let has_failed_return = releases.iter().any(|later| {

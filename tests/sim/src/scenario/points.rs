@@ -1,11 +1,12 @@
 //! A wiki with a database is updated while clients and a worker write. Many versions migrate the data, and
-//! then crash. Users apply again at any step, stop the stack, and take updates back with their data. Leaders,
-//! nodes and containers fail, and so do the copies of the nodes.
+//! then crash. Users apply again at any step, stop or remove the stack, fill its history, and take updates back
+//! with their data. Leaders, nodes and containers fail, and so do the copies of the nodes.
 //!
 //! The real code makes all decisions. This module plays the data and the leader's I/O, and checks that:
 //!
 //! * no automatic return loses a confirmed write
 //! * no version runs on data of a later one, and none migrates data without a point
+//! * no point is forgotten before it expires
 //! * no stack stays held for ever
 
 use super::planned::describe_cluster;
@@ -245,7 +246,7 @@ impl Scenario {
     }
 
     fn make_change(&mut self) {
-        match self.rng.index(20) {
+        match self.rng.index(22) {
             0..=12 => {
                 let is_broken = self.rng.chance(0.5);
                 self.update(is_broken);
@@ -257,6 +258,13 @@ impl Scenario {
             }
             14 => self.switch(Switch::Stop { timeout: None }),
             15 | 16 => self.switch(Switch::Start),
+            17 => self.cluster.request(Command::RemoveStack { stack: STACK.to_owned() }),
+            18 => {
+                for _ in 0..35 {
+                    self.cluster
+                        .request(Command::RestartService { service: ServiceName::new(STACK, "worker") });
+                }
+            }
             _ => {
                 if let Ok(plan) = plan_return(&self.read_state(), STACK, /* to */ None) {
                     self.cluster.request(Command::RollBack { rollback: Box::new(plan.rollback) });
@@ -268,7 +276,23 @@ impl Scenario {
     fn step(&mut self) -> Checked {
         self.cluster.advance(SECOND)?;
         self.run_programs()?;
+        self.check_points()?;
         self.lead()
+    }
+
+    /// Checks that the stack still lists each point that the nodes have, and the release to which it leads.
+    fn check_points(&self) -> Checked {
+        let state = self.read_state();
+        let stack = state.find_point_owner(STACK);
+        self.points.keys().try_for_each(|name| {
+            let is_listed = stack.is_some_and(|stack| {
+                let found = stack.list_points().find(|(_, point)| point.name == *name);
+                found.is_some_and(|(_, point)| {
+                    point.data.is_empty() || stack.releases.iter().any(|release| release.number < point.first)
+                })
+            });
+            ensure(is_listed, Check::DataLost, || format!("the stack has forgotten the point {name}"))
+        })
     }
 
     fn run_programs(&mut self) -> Checked {

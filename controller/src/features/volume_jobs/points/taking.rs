@@ -52,11 +52,6 @@ enum Keeping {
     },
 }
 
-/// Returns whether data blocks no update if it does not fit.
-fn is_optional(entry: &PointData) -> bool {
-    entry.size_limit.is_some() && matches!(entry.data, DataId::Path(_))
-}
-
 /// Returns whether unchanged files should stay in a backup. Copies make a return faster, so they are preferred
 /// while those of all data of the node, `node_bytes`, leave half of its room to the migration.
 fn prefers_backup(estimate: &PointEstimate, node_bytes: u64) -> bool {
@@ -149,7 +144,7 @@ impl Copies {
                 omissions.push((data.clone(), anyhow!("{}", estimate.omission)));
             } else if estimate.shared_bytes > 0 && !has_repository {
                 ensure!(
-                    is_optional(entry),
+                    entry.is_optional(),
                     name_ways(&format!("{data}: {LINKS_FILES}"), data, has_repository)
                 );
                 omissions.push((data.clone(), anyhow!(LINKS_FILES)));
@@ -206,7 +201,7 @@ impl Copies {
     /// Optional data gets the room that the other data leaves.
     async fn run_round(&mut self) -> Result<()> {
         let (optional, required): (Vec<&mut Part>, Vec<&mut Part>) =
-            self.parts.iter_mut().partition(|part| is_optional(&part.open.entry));
+            self.parts.iter_mut().partition(|part| part.open.entry.is_optional());
         run_all(required, |part| part.create_round(String::new())).await?;
         let mut omissions = Vec::new();
         for part in optional {

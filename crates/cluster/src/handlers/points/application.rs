@@ -123,7 +123,7 @@ pub(crate) fn is_entry(spec: &ServiceSpec) -> bool {
 }
 
 /// Returns whether a service has tasks that are to run on, and that nobody has stopped.
-pub(super) fn is_server(state: &State, service: &Service) -> bool {
+pub(crate) fn is_server(state: &State, service: &Service) -> bool {
     !service.spec.mode.is_job()
         && service.spec.mode != Mode::Replicated { replicas: 0 }
         && service.stop.is_none()
@@ -148,12 +148,12 @@ pub(super) fn mounts_any(state: &State, service: &Service, data: &BTreeSet<DataI
     own.keys().any(|own| data.iter().any(|other| state.is_same_data(own, other)))
 }
 
-fn list_networks<'a>(services: &[&'a Service]) -> BTreeSet<&'a str> {
+pub(super) fn list_networks<'a>(services: &[&'a Service]) -> BTreeSet<&'a str> {
     let names = services.iter().flat_map(|service| service.spec.template.container.networks.keys());
     names.map(String::as_str).collect()
 }
 
-fn shares_network(service: &Service, networks: &BTreeSet<&str>) -> bool {
+pub(super) fn shares_network(service: &Service, networks: &BTreeSet<&str>) -> bool {
     service.spec.template.container.networks.keys().any(|name| networks.contains(name.as_str()))
 }
 
@@ -172,7 +172,7 @@ pub(super) fn find_other_writer(
 pub(crate) fn find_outsider(state: &State, stack: &Stack, point: &RestorePoint) -> Option<ServiceName> {
     let own = state.services_of(&stack.name).filter(|service| runs_while_closed(point, service));
     let networks = list_networks(&Vec::from_iter(own.map(|service| &**service)));
-    let data = BTreeSet::from_iter(point.data.iter().map(|entry| entry.data.clone()));
+    let data = BTreeSet::from_iter(point.list_own_data().map(|entry| entry.data.clone()));
     let has_joined = |service: &Service| {
         let mut joined = state.tasks_of(service.id).flat_map(|task| task.connections.keys());
         joined.any(|name| networks.contains(&**name))

@@ -2,14 +2,17 @@
 
 use crate::{
     ids::NodeId,
-    model::{DataId, Gap, NodeState, PointData, RESTORE_POINT_LABEL, Service, ServiceSpec, can_copy_volume},
+    model::{
+        DataId, DataRecord, Gap, MAX_OPTIONAL_BYTES, NodeState, PointData, RESTORE_POINT_LABEL, Service,
+        ServiceSpec, Stack, can_copy_volume,
+    },
     state::State,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Largest size of an absolute path that a point has without a request. Such a path is often a library of
 /// media that no update touches.
-pub const MAX_HOST_PATH_BYTES: u64 = 10 << 30;
+pub const MAX_HOST_PATH_BYTES: u64 = MAX_OPTIONAL_BYTES;
 /// The same for a directory of the project that is used in place, which usually is the application's own.
 pub const MAX_PROJECT_PATH_BYTES: u64 = 100 << 30;
 
@@ -20,6 +23,31 @@ pub(super) struct Coverage {
     pub(super) gaps: Vec<(DataId, Gap)>,
     /// Data that may be written, whether it is covered or not.
     pub(super) written: BTreeSet<DataId>,
+}
+
+impl Coverage {
+    /// Returns all data, whether it is covered or not.
+    pub(super) fn list_all(&self) -> BTreeSet<DataId> {
+        self.data.iter().map(|entry| &entry.data).chain(&self.written).cloned().collect()
+    }
+
+    /// Returns whether any written data is covered.
+    pub(super) fn has_written_data(&self) -> bool {
+        self.data.iter().any(|entry| self.written.contains(&entry.data))
+    }
+
+    /// Adds the written data of other applications. That must not stop an update, so it is optional, and
+    /// this leaves out what is on a node that is down.
+    pub(super) fn add_precautions(&mut self, state: &State, others: Coverage) {
+        let own = self.list_all();
+        let is_up = |node| state.node(node).is_some_and(|node| node.status.state != NodeState::Down);
+        for entry in others.data {
+            if !own.contains(&entry.data) && others.written.contains(&entry.data) && is_up(entry.node) {
+                self.written.insert(entry.data.clone());
+                self.data.push(PointData { size_limit: Some(MAX_OPTIONAL_BYTES), ..entry });
+            }
+        }
+    }
 }
 
 /// How services use some data.
@@ -36,9 +64,11 @@ pub(super) fn read_wish(spec: &ServiceSpec) -> Option<bool> {
 
 /// Returns the data that services can write, with their present spec or with the earlier one that follows
 /// each. Data that nothing has written is included where that is possible, because a migration may write it.
+/// `locate` returns the nodes that have some data; none if the services have never had it.
 pub(super) fn find_coverage<'a>(
     state: &State,
     services: impl Iterator<Item = (&'a Service, Option<&'a ServiceSpec>)>,
+    locate: impl Fn(&DataId) -> Result<BTreeSet<NodeId>, Gap>,
 ) -> Coverage {
     let mut usages: BTreeMap<DataId, Usage> = BTreeMap::new();
     for (service, earlier) in services {
@@ -59,7 +89,8 @@ pub(super) fn find_coverage<'a>(
             continue;
         }
         let mut gap = None;
-        match list_nodes(state, &data) {
+        match locate(&data) {
+            Ok(nodes) if nodes.is_empty() => continue,
             Ok(nodes) => {
                 let size_limit = if usage.is_requested { None } else { find_size_limit(state, &data) };
                 for node in nodes {
@@ -85,8 +116,34 @@ pub(super) fn find_coverage<'a>(
     coverage
 }
 
-/// Returns the nodes on which tasks have used the data.
-fn list_nodes(state: &State, data: &DataId) -> Result<BTreeSet<NodeId>, Gap> {
+/// Returns the nodes on which a stack has some data. The same path on another node is other data.
+pub(super) fn list_own_nodes(state: &State, stack: &Stack, data: &DataId) -> Result<BTreeSet<NodeId>, Gap> {
+    if let DataId::Volume(name) = data {
+        let mut specs = stack.volumes.get(&**name).into_iter().chain(state.volume(name).map(|own| &own.spec));
+        let is_excluded =
+            specs.any(|spec| spec.labels.get(RESTORE_POINT_LABEL).is_some_and(|own| own == "false"));
+        return if is_excluded { Err(Gap::Excluded) } else { list_nodes(state, data) };
+    }
+    let mut nodes = list_nodes(state, data)?;
+    let writers = state.find_data(data).map(DataRecord::list_writers).unwrap_or_default();
+    // The stack may have had another name.
+    let is_orphaned = writers.iter().all(|writer| state.service_named(&writer.service).is_none());
+    if nodes.len() == 1 && is_orphaned {
+        return Ok(nodes);
+    }
+    let tasks = state.services_of(&stack.name).flat_map(|service| state.tasks_of(service.id));
+    let mounting = tasks.filter(|task| {
+        task.status.has_started() && state.list_task_data(task).iter().any(|mount| mount.data == *data)
+    });
+    let written =
+        writers.iter().filter(|writer| *writer.service.stack == *stack.name).map(|writer| writer.node);
+    let own = BTreeSet::from_iter(written.chain(mounting.filter_map(|task| task.node)));
+    nodes.retain(|node| own.contains(node));
+    Ok(nodes)
+}
+
+/// Returns the nodes on which tasks of any stack have used the data.
+pub(super) fn list_nodes(state: &State, data: &DataId) -> Result<BTreeSet<NodeId>, Gap> {
     if let DataId::Volume(name) = data
         && let Some(volume) = state.volume(name)
         && (volume.is_shared() || !can_copy_volume(&volume.spec.driver, &volume.spec.options))

@@ -71,8 +71,8 @@ impl<'a> Predecessors<'a> {
         let wanted: &ServiceSpec = &service.spec;
         let program = get_program(wanted);
         let is_other_version = match self.specs.get(program) {
-            Some(specs) => specs.iter().all(|spec| needs_point(spec, wanted)),
-            None => self.former.get(program).is_some_and(|spec| needs_point(spec, wanted)),
+            Some(specs) => specs.iter().all(|spec| needs_point(state, spec, wanted)),
+            None => self.former.get(program).is_some_and(|spec| needs_point(state, spec, wanted)),
         };
         is_other_version || {
             let mounted = state.list_writable_data(&service.name, wanted, &[wanted]);
@@ -106,6 +106,6 @@ fn follows_other_writer(state: &State, name: &ServiceName, wanted: &ServiceSpec,
     });
     closest.is_some_and(|writer| {
         (writer.service == *name || state.service_named(&writer.service).is_none())
-            && asks_for_point(&writer.image, wanted)
+            && asks_for_point(state, &writer.image, wanted)
     })
 }

@@ -2,15 +2,17 @@
 
 use super::{
     application::{Graph, Names, can_run, find_lost_task, find_other_writer, is_entry, is_server},
-    coverage::{find_coverage, is_host_path, read_wish},
+    coverage::{Coverage, find_coverage, is_host_path, list_own_nodes, read_wish},
+    legacy,
     newcomers::{Predecessors, gains_data_of_other_image},
+    reach::Reach,
 };
 use crate::{
     event::Event,
     model::{
-        FailureAction, Gap, HeldService, ImageParts, Mode, PointData, PointStep, Progress, Release,
-        ReleaseOrigin, RestorePoint, RestoredPoint, ReturnObstacle, Service, ServiceName, ServiceSpec, Stack,
-        has_same_digest,
+        DataId, FailureAction, Gap, HeldService, ImageParts, Mode, PointData, PointStep, Progress, Release,
+        ReleaseOrigin, ReleaseOutcome, RestorePoint, RestoredPoint, ReturnObstacle, Service, ServiceName,
+        ServiceSpec, Stack, has_same_digest,
     },
     state::State,
 };
@@ -18,31 +20,35 @@ use std::collections::BTreeSet;
 
 /// Returns whether `events` may give a service of `stack` an image that asks for a point.
 pub(super) fn may_change_image(state: &State, stack: &str, events: &[Event]) -> bool {
-    let has_past = || state.stack(stack).is_some() || state.list_data_written_by(stack).next().is_some();
     let is_updated = events.iter().any(|event| {
         matches!(event, Event::ServiceUpdated { id, spec, rollout: Some(_), .. }
             if state.service(*id).is_some_and(|own| is_renewed(state, &own.name, &own.spec, spec)))
     });
-    is_updated || (events.iter().any(|event| matches!(event, Event::ServiceCreated { .. })) && has_past())
+    let has_new_service = events.iter().any(|event| matches!(event, Event::ServiceCreated { .. }));
+    is_updated || (has_new_service && !legacy::ignores_new_stack(state, stack))
 }
 
 /// Returns whether the change of an existing service lets another image start on data.
 fn is_renewed(state: &State, name: &ServiceName, earlier: &ServiceSpec, wanted: &ServiceSpec) -> bool {
-    needs_point(earlier, wanted) || gains_data_of_other_image(state, name, earlier, wanted)
+    needs_point(state, earlier, wanted) || gains_data_of_other_image(state, name, earlier, wanted)
 }
 
 /// Returns whether the image of `wanted` asks for a point after that of `earlier`.
-pub(super) fn needs_point(earlier: &ServiceSpec, wanted: &ServiceSpec) -> bool {
-    asks_for_point(&earlier.template.container.image, wanted)
+pub(super) fn needs_point(state: &State, earlier: &ServiceSpec, wanted: &ServiceSpec) -> bool {
+    asks_for_point(state, &earlier.template.container.image, wanted)
 }
 
-/// Returns whether a spec that follows the image `old` asks for a point. The migrations of a project's own
-/// build have to suit the previous release anyway.
-pub(super) fn asks_for_point(old: &str, wanted: &ServiceSpec) -> bool {
+/// Returns whether a spec that follows the image `old` asks for a point.
+pub(super) fn asks_for_point(state: &State, old: &str, wanted: &ServiceSpec) -> bool {
     let new: &str = &wanted.template.container.image;
-    let is_own_build = wanted.rollback_hints.is_built
-        && ImageParts::split(old).repository == ImageParts::split(new).repository;
-    old != new && !has_same_digest(old, new) && read_wish(wanted).unwrap_or(!is_own_build)
+    let is_wanted = read_wish(wanted).unwrap_or_else(|| !legacy::exempts_build(state, old, wanted));
+    old != new && !has_same_digest(old, new) && is_wanted
+}
+
+/// Returns whether the image of `wanted` is the project's next build after the image `old`.
+pub(super) fn is_next_build(old: &str, wanted: &ServiceSpec) -> bool {
+    let new: &str = &wanted.template.container.image;
+    wanted.rollback_hints.is_built && ImageParts::split(old).repository == ImageParts::split(new).repository
 }
 
 /// New release, whose point is to be planned.
@@ -56,17 +62,15 @@ pub(super) struct Plan<'a> {
     pub(super) release: &'a Release,
     /// Point for which the previous release was still waiting.
     pub(super) inherited: Option<&'a RestorePoint>,
+    /// Number of the first release that the data has not seen.
+    pub(super) first: u64,
 }
 
 impl<'a> Plan<'a> {
-    fn find_first(self) -> u64 {
-        self.inherited.map_or(self.release.number, |point| point.first)
-    }
-
     /// Returns the spec of a service that fits the present data; `None` for a new service.
-    fn find_earlier(self, service: &'a Service) -> Option<&'a ServiceSpec> {
+    pub(super) fn find_earlier(self, service: &'a Service) -> Option<&'a ServiceSpec> {
         let changes = self.stack.list_changes(&service.name.service);
-        match changes.take_while(|(release, _)| release.number >= self.find_first()).last() {
+        match changes.take_while(|(release, _)| release.number >= self.first).last() {
             Some((_, change)) => change.before.as_deref(),
             None => Some(&service.spec),
         }
@@ -77,7 +81,7 @@ impl<'a> Plan<'a> {
     }
 
     /// Returns the services that bring another image.
-    fn find_renewed(self, graph: &Graph<'a>, predecessors: &Predecessors<'_>) -> Names<'a> {
+    pub(super) fn find_renewed(self, graph: &Graph<'a>, predecessors: &Predecessors<'_>) -> Names<'a> {
         let mut renewed = graph.select(|service| match self.find_earlier(service) {
             Some(earlier) => is_renewed(self.state, &service.name, earlier, &service.spec),
             None => predecessors.brings_other_image(self.state, service),
@@ -93,59 +97,133 @@ impl<'a> Plan<'a> {
         renewed
     }
 
+    /// Returns the data of some services.
+    fn cover(self, graph: &Graph<'a>, names: &Names<'a>) -> Coverage {
+        let services = graph.list(names).into_iter().map(|service| (service, self.find_earlier(service)));
+        find_coverage(self.state, services, |data| list_own_nodes(self.state, self.stack, data))
+    }
+
     /// Returns the point of a release that is no return.
     pub(super) fn plan_update(self, is_declined: bool) -> Option<RestorePoint> {
-        // After a failure, the way back must not wait. It is only taken if it is no risk for the data.
-        if self.release.origin == ReleaseOrigin::Rollback && self.inherited.is_none() {
-            return None;
-        }
         let graph = Graph::new(self.state, &self.stack.name);
-        let predecessors = Predecessors::find(self.state, self.stack, self.find_first());
+        let predecessors = Predecessors::find(self.state, self.stack, self.first);
         let renewed = self.find_renewed(&graph, &predecessors);
-        let needed = graph.list(&graph.add_dependencies(&renewed));
-        let coverage = find_coverage(
-            self.state,
-            needed.into_iter().map(|service| (service, self.find_earlier(service))),
-        );
-        if coverage.written.is_empty() {
+        if renewed.is_empty() {
             return None;
         }
-        let skipped = |gaps| RestorePoint { step: PointStep::Skipped, gaps, ..self.create_point() };
-        if self.before.stack(&self.stack.name).is_none() {
-            let gaps = coverage.written.into_iter().map(|data| (data, Gap::NoEarlierRelease));
-            return Some(skipped(gaps.collect()));
-        }
+        let reach = Reach::find(self.state, &graph, &renewed);
+        let mut coverage = self.cover(&graph, &reach.related);
+        let (affected, has_own_data) = (coverage.list_all(), !coverage.written.is_empty());
         if is_declined {
-            return Some(skipped(coverage.written.into_iter().map(|data| (data, Gap::Declined)).collect()));
+            let gaps = coverage.written.into_iter().map(|data| (data, Gap::Declined));
+            return has_own_data.then(|| self.skip(gaps.collect(), Some(affected)));
         }
-        if !coverage.data.iter().any(|entry| coverage.written.contains(&entry.data)) {
-            return Some(skipped(coverage.gaps));
+        let others = reach.all.difference(&reach.related).copied().collect();
+        coverage.add_precautions(self.state, self.cover(&graph, &others));
+        if !coverage.has_written_data() {
+            return has_own_data.then(|| self.skip(coverage.gaps, Some(affected)));
         }
-        let covered = coverage.data.iter().map(|entry| entry.data.clone());
-        let members = graph.find_application(&renewed, &covered.chain(coverage.written).collect());
-        let mut point =
-            RestorePoint { data: coverage.data, gaps: coverage.gaps, ..self.assign_roles(&graph, &members) };
+        let affected = if has_own_data { affected } else { BTreeSet::new() };
+        let members = graph.find_application(&renewed, &affected);
+        // The new version may not start without them, although `depends_on` does not say so.
+        let databases = graph.select(|own| {
+            let name = &*own.name.service;
+            own.writes_data(own.template_version)
+                && reach.related.contains(name)
+                && (reach.used.contains(name) || (is_entry(&own.spec) && own.spec.depends_on.is_empty()))
+        });
+        let mut point = RestorePoint {
+            data: coverage.data,
+            gaps: coverage.gaps,
+            affected: Some(affected),
+            ..self.assign_roles(&graph, &members, &databases)
+        };
+        let undeclared = self.find_undeclared(&graph, &point);
+        self.decide_on_return(&graph, &predecessors, &mut point, undeclared);
+        let reasons = [
+            (!has_own_data, ReturnObstacle::NoOwnData),
+            (self.first == 1, ReturnObstacle::NoEarlierVersion),
+            (self.has_only_own_builds(&graph, &renewed), ReturnObstacle::OwnBuild),
+        ];
+        if let Some((_, reason)) = reasons.into_iter().find(|(applies, _)| *applies) {
+            (point.obstacle, point.is_quiet) = (Some(reason), false);
+        }
+        Some(point)
+    }
+
+    /// Returns a point that the release goes without.
+    pub(super) fn skip(self, gaps: Vec<(DataId, Gap)>, affected: Option<BTreeSet<DataId>>) -> RestorePoint {
+        RestorePoint { step: PointStep::Skipped, gaps, affected, ..self.create_point() }
+    }
+
+    /// Returns a service with written data that goes on running, although no changed service depends on it.
+    /// It may be a worker, whose writes an automatic return would lose.
+    fn find_undeclared(self, graph: &Graph<'a>, point: &RestorePoint) -> Option<ReturnObstacle> {
+        let changed = graph.select(|service| point.services.contains_key(&*service.name.service));
+        let declared = graph.add_dependencies(&changed);
+        let mut running = graph.select(|own| point.dependencies.contains(&*own.name.service)).into_iter();
+        let found = running.find(|name| {
+            !declared.contains(name) && !self.cover(graph, &Names::from([*name])).written.is_empty()
+        });
+        found.map(|name| ReturnObstacle::Undeclared(name.to_owned()))
+    }
+
+    /// Returns whether each existing service among the `renewed` ones only gets its next build. Its earlier
+    /// code has to bear the migrations anyway, unlike the programs of another base image.
+    fn has_only_own_builds(self, graph: &Graph<'a>, renewed: &Names<'a>) -> bool {
+        let existing =
+            graph.list(renewed).into_iter().filter_map(|own| Some((self.find_earlier(own)?, &own.spec)));
+        let existing = Vec::from_iter(existing);
+        !existing.is_empty()
+            && existing.into_iter().all(|(earlier, wanted)| {
+                is_next_build(&earlier.template.container.image, wanted)
+                    && read_wish(wanted).is_none()
+                    && !wanted.rollback_hints.has_other_base(&earlier.rollback_hints)
+            })
+    }
+
+    /// Decides whether the data of an update's point can return by itself. `undeclared` is the obstacle that
+    /// services outside of `depends_on` cause.
+    pub(super) fn decide_on_return(
+        self,
+        graph: &Graph<'a>,
+        predecessors: &Predecessors<'_>,
+        point: &mut RestorePoint,
+        undeclared: Option<ReturnObstacle>,
+    ) {
         let follows_failure = point.list_members().any(|name| self.has_unproven_image(name))
-            || predecessors.removed.keys().any(|name| self.has_unproven_image(name));
+            || predecessors.removed.keys().any(|name| self.has_unproven_image(name))
+            || self.was_removed_after_failure();
         point.follows_failure = follows_failure;
         let successors = graph.select(|service| {
             self.find_earlier(service).is_none() && predecessors.is_successor(self.state, service)
         });
-        point.obstacle = self.find_obstacle(&graph, &point, &successors);
+        point.obstacle = self.find_obstacle(graph, point, &successors, undeclared);
         // Without the prospect of an automatic return, the stop of healthy tasks would gain nothing.
         point.is_quiet = point.obstacle.is_none();
-        Some(point)
+    }
+
+    /// Returns whether the stack was removed while it had the version and the data of a failed update.
+    fn was_removed_after_failure(self) -> bool {
+        let is_removal =
+            self.stack.release(self.first).is_some_and(|own| own.origin == ReleaseOrigin::Removal);
+        let earlier = self.stack.releases.iter().rfind(|own| own.number < self.first);
+        is_removal
+            && earlier.is_some_and(|own| {
+                own.outcome != ReleaseOutcome::Good
+                    && own.point.as_ref().is_some_and(|point| point.is_kept() && point.restores.is_none())
+            })
     }
 
     /// Returns the point of a release that brings back the data of the release `source`.
     pub(super) fn plan_return(self, source: u64) -> Option<RestorePoint> {
         let earlier = self.stack.release(source)?.point.as_deref()?;
+        let scope = self.state.find_return_scope(self.stack, source);
         let graph = Graph::new(self.state, &self.stack.name);
-        let data = BTreeSet::from_iter(earlier.data.iter().map(|entry| entry.data.clone()));
-        let known = BTreeSet::from_iter(earlier.list_members().map(String::as_str));
+        let data = BTreeSet::from_iter(scope.data.iter().map(|entry| entry.data.clone()));
         let readers = graph.select(|service| {
             let mut mounts = self.state.tasks_of(service.id).flat_map(|task| self.state.list_task_data(task));
-            known.contains(&*service.name.service)
+            scope.members.contains(&*service.name.service)
                 || mounts.any(|mount| data.iter().any(|own| self.state.is_same_data(own, &mount.data)))
         });
         let mut members = graph.find_application(&readers, &data);
@@ -157,25 +235,32 @@ impl<'a> Plan<'a> {
             is_automatic: self.release.origin == ReleaseOrigin::Rollback,
         };
         Some(RestorePoint {
-            data: earlier.data.iter().map(|entry| PointData { size_limit: None, ..entry.clone() }).collect(),
+            data: scope.data.iter().map(|entry| PointData { size_limit: None, ..(*entry).clone() }).collect(),
             gaps: earlier.gaps.clone(),
+            affected: legacy::lower_affected(self.state, data),
             is_quiet: true,
             restores: Some(restores),
-            ..self.assign_roles(&graph, &members)
+            ..self.assign_roles(&graph, &members, &Names::new())
         })
     }
 
-    fn create_point(self) -> RestorePoint {
+    pub(super) fn create_point(self) -> RestorePoint {
         let now = self.state.now();
         // A stack that is removed and applied again counts its releases anew, and stacks can share volumes.
         let name = format!("release-{}-{}-{}", self.release.number, now.0, self.state.next_id());
-        RestorePoint { name, first: self.find_first(), since: now, ..RestorePoint::default() }
+        RestorePoint { name, first: self.first, since: now, ..RestorePoint::default() }
     }
 
-    /// Returns a point that has the `members` of the application.
-    fn assign_roles(self, graph: &Graph<'a>, members: &Names<'a>) -> RestorePoint {
+    /// Returns a point that has the `members` of the application. The `databases` go on running like those in
+    /// `depends_on`.
+    pub(super) fn assign_roles(
+        self,
+        graph: &Graph<'a>,
+        members: &Names<'a>,
+        databases: &Names<'a>,
+    ) -> RestorePoint {
         let changed = graph.select(|own| members.contains(&*own.name.service) && self.is_changed(own));
-        let needed = graph.add_dependencies(&changed);
+        let needed = graph.add_dependencies(&changed.union(databases).copied().collect());
         let mut point = self.create_point();
         for service in graph.list(&members.union(&needed).copied().collect()) {
             let name = &*service.name.service;
@@ -217,7 +302,7 @@ impl<'a> Plan<'a> {
             || stack.list_watched_changes(name).any(|(release, change)| {
                 let has_point =
                     release.point.as_ref().is_some_and(|point| point.is_kept() && point.restores.is_none());
-                release.number < self.find_first()
+                release.number < self.first
                     && change.replaces_tasks
                     && (has_point || change.progress == Progress::Failed)
                     && !release.origin.is_return()
@@ -229,6 +314,7 @@ impl<'a> Plan<'a> {
         graph: &Graph<'a>,
         point: &RestorePoint,
         successors: &Names<'a>,
+        undeclared: Option<ReturnObstacle>,
     ) -> Option<ReturnObstacle> {
         let Plan { state, stack, .. } = self;
         let changed = graph.select(|service| point.services.contains_key(&*service.name.service));
@@ -248,18 +334,11 @@ impl<'a> Plan<'a> {
             return Some(ReturnObstacle::EarlierFailure);
         }
         let uncovered = point.gaps.first().map(|(data, _)| data.clone());
-        // A database that the file does not name may be migrated too.
-        let of_others = || {
-            let running = graph.select(|service| point.dependencies.contains(&*service.name.service));
-            let written =
-                find_coverage(state, graph.list(&running).into_iter().map(|own| (own, None))).written;
-            written.into_iter().find(|data| !point.covers(data))
-        };
         let host_path = || {
-            let mut all = point.data.iter().map(|entry| &entry.data);
+            let mut all = point.list_own_data().map(|entry| &entry.data);
             all.find(|data| is_host_path(state, data)).cloned()
         };
-        (uncovered.or_else(of_others).map(ReturnObstacle::Uncovered))
+        (uncovered.map(ReturnObstacle::Uncovered).or(undeclared))
             .or_else(|| host_path().map(ReturnObstacle::HostPath))
             .or_else(|| find_other_writer(state, stack, point))
             .or_else(|| find_lost_task(state, stack, point).map(|name| ReturnObstacle::LostTask(name.into())))

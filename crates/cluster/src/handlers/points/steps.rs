@@ -14,7 +14,7 @@ use crate::{
 
 pub(crate) fn advance<'a>(stack: &'a str, name: &'a str, news: &'a PointNews) -> Handler<'a> {
     Rules::for_controllers(Level::RESTORE_POINTS).with_events(move |state| {
-        let Some(stack) = state.stack(stack) else { return Vec::new() };
+        let Some(stack) = state.find_point_owner(stack) else { return Vec::new() };
         let found = stack.list_points().find(|(_, point)| point.name == name);
         let Some((release, earlier)) = found else { return Vec::new() };
         let Some(mut point) = apply_news(state, stack, earlier, news) else { return Vec::new() };
@@ -91,6 +91,8 @@ fn apply_news(
             point.step = Open;
         }
         (PointNews::Settled, Open) if !point.is_settled => point.is_settled = true,
+        // The data of a failed migration may fill the disk, so that the earlier version cannot start.
+        (PointNews::Settled, Starting) if point.can_settle_early() => point.is_settled = true,
         (PointNews::Expired, Open) => point.step = Expired,
         (PointNews::Deleted, Failed | Cancelled | Skipped | Expired) if !point.data.is_empty() => {
             point.data.clear();
@@ -107,7 +109,9 @@ fn end_preparation(point: &mut RestorePoint, left_out: &[(DataId, String)]) {
             point.data.retain(|entry| entry.data != *data);
             point.gaps.push((data.clone(), Gap::TooLarge(limit)));
             point.omissions.push(format!("{data}: {reason}"));
-            point.obstacle.get_or_insert_with(|| ReturnObstacle::Uncovered(data.clone()));
+            if point.affects(data) {
+                point.obstacle.get_or_insert_with(|| ReturnObstacle::Uncovered(data.clone()));
+            }
         }
     }
     point.is_quiet &= point.obstacle.is_none() || point.restores.is_some();

@@ -20,7 +20,7 @@ pub(crate) fn record_release(state: &State, origin: ReleaseOrigin, events: Vec<E
 pub(crate) fn record(state: &State, mut release: Release, mut events: Vec<Event>) -> Vec<Event> {
     let Some(Event::StackUpdated { stack: name, volumes }) = events.first() else { return events };
     let stack = state.stack(name).map(Arc::as_ref);
-    release.number = stack.map_or(0, |stack| stack.version) + 1;
+    release.number = state.find_next_release(name);
     release.created = state.now();
     release.since = state.now();
     state.project_version(name).unwrap_or_default().clone_into(&mut release.earlier_project);

@@ -334,7 +334,7 @@ fn create_trial(state: &State, name: &str, followed: &SourceStack, command: &Com
             |events: Vec<Event>| events.iter().any(|event| matches!(event, Event::ReleaseBegan { .. }));
         last.commit.is_some() && last.is_watched() && !derive_events(state, command).is_ok_and(makes_release)
     });
-    let first = unproven.map_or_else(|| stack.map_or(0, |stack| stack.version) + 1, |last| last.number);
+    let first = unproven.map_or_else(|| state.find_next_release(name), |last| last.number);
     // After a rollback that the source has not read yet, the stack has the services from before that trial.
     let last = stack.and_then(|stack| stack.releases.last());
     let unread = followed.trial.as_ref().filter(|trial| {

@@ -2,14 +2,13 @@
 
 use crate::{
     ids::Timestamp,
-    model::{PointStep, Release, ReleaseOrigin, ReleaseOutcome, RestorePoint, Stack},
+    model::{POINT_LIFETIME, PointStep, Release, ReleaseOrigin, ReleaseOutcome, RestorePoint, Stack},
     state::State,
 };
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc};
 
-/// Time for which a point stays.
-pub const POINT_LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600);
-/// Number of points that a stack keeps of its updates, of the returns of its users, and of undone attempts.
+/// Number of points that each service keeps of its updates and of undone attempts, and each stack of the returns
+/// of its users.
 pub const KEPT_POINTS: usize = 3;
 
 /// Work on a point that is not in progress.
@@ -74,24 +73,34 @@ fn list_expiries(stack: &Stack) -> Vec<(&RestorePoint, Timestamp)> {
         matches!(Group::of(release, point), Group::FailedUpdate | Group::FailedRetry)
     });
     let last_good = failed.last().map(|(release, _)| release.number);
-    let is_unresolved = kept.first().is_some_and(|(release, point)| {
-        release.is_watched() || point.services.keys().any(|name| stack.is_left_with_failure(name))
-    });
+    let is_unresolved = !stack.is_removed()
+        && kept.first().is_some_and(|(release, point)| {
+            release.is_watched() || point.services.keys().any(|name| stack.is_left_with_failure(name))
+        });
     let running = stack.find_last_point().filter(|(_, point)| point.is_in_progress());
     let in_use = running.and_then(|(_, point)| point.restores.as_ref()).map(|restored| restored.release);
-    let mut counts: BTreeMap<Group, usize> = BTreeMap::new();
+    let mut counts: BTreeMap<(Group, &str), usize> = BTreeMap::new();
     let mut expiries = Vec::new();
     for (release, point) in kept {
         let group = Group::of(release, point);
-        let count = counts.entry(group).or_default();
-        *count += 1;
+        // A point stays as long as one of its services needs it, however often the others are deployed.
+        let mut names = Vec::from_iter(point.services.keys().map(String::as_str));
+        if point.restores.is_some() || names.is_empty() {
+            names = vec![""];
+        }
+        let mut rank = usize::MAX;
+        for name in names {
+            let count = counts.entry((group, name)).or_default();
+            *count += 1;
+            rank = rank.min(*count);
+        }
         let is_last_good = last_good == Some(release.number);
         if point.step != PointStep::Open || in_use == Some(release.number) || (is_last_good && is_unresolved)
         {
             continue;
         }
         let taken = point.taken.unwrap_or_default();
-        let is_surplus = *count > group.find_limit() && !is_last_good;
+        let is_surplus = rank > group.find_limit() && !is_last_good;
         expiries.push((point, if is_surplus { taken } else { taken.plus(POINT_LIFETIME) }));
     }
     expiries
@@ -100,7 +109,7 @@ fn list_expiries(stack: &Stack) -> Vec<(&RestorePoint, Timestamp)> {
 /// Returns the time at which the next point expires.
 #[must_use]
 pub fn find_next_expiry(state: &State) -> Option<Timestamp> {
-    state.stacks().flat_map(|stack| list_expiries(stack)).map(|(_, time)| time).min()
+    state.list_point_owners().flat_map(|stack| list_expiries(stack)).map(|(_, time)| time).min()
 }
 
 /// Returns the work on the points that are not in progress.
@@ -108,7 +117,7 @@ pub fn find_next_expiry(state: &State) -> Option<Timestamp> {
 pub fn list_chores(state: &State, now: Timestamp) -> Vec<Chore> {
     let now = now.max(state.now());
     let mut chores = Vec::new();
-    for stack in state.stacks() {
+    for stack in state.list_point_owners() {
         let expiries = list_expiries(stack);
         for release in &stack.releases {
             let Some(point) = &release.point else { continue };
@@ -120,6 +129,7 @@ pub fn list_chores(state: &State, now: Timestamp) -> Vec<Chore> {
                 {
                     ChoreKind::Settle
                 }
+                _ if point.can_settle_early() => ChoreKind::Settle,
                 (PointStep::Failed | PointStep::Cancelled | PointStep::Expired, _)
                     if !point.data.is_empty() =>
                 {

@@ -1,17 +1,17 @@
 //! Decides whether data returns by itself, and plans returns.
 
-use super::work::is_busy;
+use super::{preview_point, work::is_busy};
 use crate::{
     command::{Command, Failure, Rollback},
-    handlers::{derive_events, find_lost_task, find_outsider},
+    handlers::{derive_events, find_lost_task, find_outsider, list_users},
     ids::Timestamp,
     model::{
-        Acceptance, DataId, FileKind, Gap, NodeState, PointStep, Progress, Release, ReleaseOrigin,
+        Acceptance, DataId, FileKind, NodeState, PointData, PointStep, Progress, Release, ReleaseOrigin,
         ReleaseOutcome, RestorePoint, ReturnObstacle, Service, ServiceName, Stack,
     },
     planted_bugs::{self, Bug},
     releases::{failures::check_automatic_rights, plan::plan_rollback, targets::Scope},
-    state::{Rejection, State},
+    state::{Rejection, ReturnScope, State},
 };
 use std::collections::BTreeSet;
 
@@ -26,8 +26,12 @@ pub struct ReturnPlan {
     pub taken: Timestamp,
     /// Data that returns.
     pub data: BTreeSet<DataId>,
-    /// Data that stays as it is.
-    pub gaps: Vec<(DataId, Gap)>,
+    /// Services whose later writes are set aside, by their names within the stack.
+    pub losers: BTreeSet<String>,
+    /// Data that stays as it is, although a later version may have migrated it. The user has to accept that.
+    pub left: BTreeSet<DataId>,
+    /// Data of other applications, which stays as it is.
+    pub spared: BTreeSet<DataId>,
     /// Secrets that have another value than at the point. A database then has the earlier password again.
     pub changed_secrets: BTreeSet<String>,
 }
@@ -41,9 +45,12 @@ pub struct ReturnOffer {
     pub taken: Timestamp,
     /// Reason why the data has not returned by itself; `None` if that was tried, and has failed.
     pub obstacle: Option<ReturnObstacle>,
+    /// See [`ReturnPlan::left`].
+    pub left: BTreeSet<DataId>,
 }
 
-/// Returns why the data of an update's point would not return by itself now.
+/// Returns why the data of an update's point will not return by itself. A node that is down or a stop only
+/// delays that.
 pub(super) fn find_obstacle(state: &State, stack: &Stack, point: &RestorePoint) -> Option<ReturnObstacle> {
     if point.obstacle.is_some() {
         return point.obstacle.clone();
@@ -51,9 +58,8 @@ pub(super) fn find_obstacle(state: &State, stack: &Stack, point: &RestorePoint) 
     if point.step != PointStep::Starting && !planted_bugs::is_active(Bug::OpenPointReturns) {
         return Some(ReturnObstacle::ClientsAdmitted);
     }
-    let moved = point.data.iter().find(|entry| !state.is_in_place(entry) || is_busy(state, &entry.data));
+    let moved = point.list_own_data().find(|entry| !state.is_in_place(entry) || is_busy(state, &entry.data));
     (moved.map(|entry| ReturnObstacle::Moved(entry.data.clone())))
-        .or_else(|| find_lost_task(state, stack, point).map(|name| ReturnObstacle::LostTask(name.into())))
         .or_else(|| find_outsider(state, stack, point).map(ReturnObstacle::Outsider))
 }
 
@@ -82,9 +88,10 @@ pub(in crate::releases) fn plan_automatic_return(
     }
     let failure = Failure { service: name.to_owned(), message: message.to_owned() };
     let releases = list_releases_since(stack, point.first);
-    let scope = create_scope(state, stack, &releases, Some(release.number));
+    let returned = state.find_return_scope(stack, release.number);
+    let scope = create_scope(state, stack, &releases, Some(&returned));
     let (mut rollback, _) = plan_rollback(scope, /* chosen */ None, Some(&failure)).ok()?;
-    check_members_return(point, &rollback).ok()?;
+    check_members_return(returned.members.iter().copied(), &rollback).ok()?;
     check_automatic_rights(scope, &mut rollback, &service.name).ok()?;
     Some(rollback)
 }
@@ -98,11 +105,11 @@ pub(super) fn plan_take_back(state: &State, stack: &Stack, point: &RestorePoint)
         .find(|service| state.awaits_verdict(service))?;
     let failure = Failure { service: service.name.service.to_string(), message: point.failure.clone() };
     let releases = list_releases_since(stack, point.first);
-    let scope = create_scope(state, stack, &releases, /* restores */ None);
+    let scope = create_scope(state, stack, &releases, /* returned */ None);
     let rollback =
         plan_rollback(scope, /* chosen */ None, Some(&failure)).ok().and_then(|(mut rollback, _)| {
             // A service that stays would need another point.
-            check_members_return(point, &rollback).ok()?;
+            check_members_return(point.list_members().map(String::as_str), &rollback).ok()?;
             check_automatic_rights(scope, &mut rollback, &service.name).ok()?;
             Some(Command::RollBack { rollback: Box::new(rollback) })
         });
@@ -125,14 +132,17 @@ fn create_scope<'a>(
     state: &'a State,
     stack: &'a Stack,
     releases: &'a BTreeSet<u64>,
-    restores: Option<u64>,
+    returned: Option<&'a ReturnScope<'a>>,
 ) -> Scope<'a> {
-    Scope { state, stack, releases, subject: None, forces_subject: false, restores }
+    Scope { state, stack, releases, subject: None, forces_subject: false, returned }
 }
 
 /// Checks that no service of the application keeps a later version, which would run on the earlier data.
-fn check_members_return(point: &RestorePoint, rollback: &Rollback) -> Result<(), Rejection> {
-    match point.list_members().find_map(|name| Some((name, rollback.kept.get(name)?))) {
+fn check_members_return<'a>(
+    mut members: impl Iterator<Item = &'a str>,
+    rollback: &Rollback,
+) -> Result<(), Rejection> {
+    match members.find_map(|name| Some((name, rollback.kept.get(name)?))) {
         Some((name, reason)) => Err(Rejection::Precondition(format!(
             "the data of stack {} cannot return without the earlier version of {name}, which stays because \
              {reason}",
@@ -142,13 +152,13 @@ fn check_members_return(point: &RestorePoint, rollback: &Rollback) -> Result<(),
     }
 }
 
-/// Returns data of a point that a task of another stack or a single container mounts.
+/// Returns data among `entries` that a task of another stack or a single container mounts.
 pub(super) fn find_foreign_user<'a>(
     state: &State,
     stack: &Stack,
-    point: &'a RestorePoint,
+    mut entries: impl Iterator<Item = &'a PointData>,
 ) -> Option<&'a DataId> {
-    let found = point.data.iter().find(|entry| {
+    let found = entries.find(|entry| {
         let tasks = state.find_load(entry.node).into_iter().flat_map(|load| &load.tasks);
         let mut foreign = tasks.filter_map(|task| state.task(*task)).filter(|task| {
             let service = state.service(task.service);
@@ -175,6 +185,7 @@ fn find_default_point(stack: &Stack) -> Option<(&Release, &RestorePoint)> {
 #[must_use]
 pub fn find_return_offer(state: &State, stack: &Stack) -> Option<ReturnOffer> {
     let (release, last) = stack.list_points().find(|(_, point)| point.is_kept())?;
+    last.list_own_data().next()?;
     let has_failed = matches!(release.outcome, ReleaseOutcome::Failed | ReleaseOutcome::RolledBack);
     let has_started = release.services.values().any(|change| change.progress != Progress::Waiting);
     let mut later = stack.releases.iter().filter(|later| later.number > release.number);
@@ -187,13 +198,15 @@ pub fn find_return_offer(state: &State, stack: &Stack) -> Option<ReturnOffer> {
     if !has_failed || !has_started || is_over || last.restores.is_some() || last.is_in_progress() {
         return None;
     }
-    let (_, point) = find_default_point(stack)?;
+    let (source, point) = find_default_point(stack)?;
     let was_tried = stack.list_points().any(|(_, other)| {
         other.is_automatic() && other.restores.as_ref().is_some_and(|from| from.release == release.number)
     });
     let obstacle = if was_tried { None } else { find_obstacle(state, stack, last) };
-    let taken = point.taken.filter(|_| point.data.iter().all(|entry| state.is_in_place(entry)))?;
-    Some(ReturnOffer { release: release.number, taken, obstacle })
+    let taken = find_time_if_in_place(state, stack, source, point)?;
+    let mut left = state.find_return_scope(stack, source.number).left;
+    left.retain(|data| state.may_be_written(data));
+    Some(ReturnOffer { release: release.number, taken, obstacle, left: left.into_iter().cloned().collect() })
 }
 
 /// Plans the return of a stack to the release `to`, with the data that it had before the next update. By
@@ -204,26 +217,79 @@ pub fn find_return_offer(state: &State, stack: &Stack) -> Option<ReturnOffer> {
 pub fn plan_return(state: &State, name: &str, to: Option<u64>) -> Result<ReturnPlan, Rejection> {
     let stack = state.stack(name).ok_or_else(|| Rejection::missing("stack", name))?;
     let (release, point) = choose_point(stack, to)?;
-    check_data(state, stack, point)?;
+    let returned = state.find_return_scope(stack, release.number);
+    check_data(state, stack, point, &returned.data)?;
     let is_default = to.is_none();
-    let earlier = stack.releases.iter().map(|release| release.number).rfind(|number| *number < point.first);
-    let (Some(to), Some(taken)) = (to.or(earlier), point.taken) else { return Err(lack_point(name)) };
+    let to = to.unwrap_or_else(|| stack.find_point_number(point));
+    // Before the first release, which is 0 here, the stack had no services.
+    let taken =
+        point.taken.filter(|_| to == 0 || stack.release(to).is_some()).ok_or_else(|| lack_point(name))?;
     if is_default {
         check_default(state, stack, release, to)?;
     }
     let releases = list_releases_since(stack, to + 1);
-    let scope = create_scope(state, stack, &releases, Some(release.number));
+    let scope = create_scope(state, stack, &releases, Some(&returned));
     let (rollback, _) = plan_rollback(scope, /* chosen */ None, /* failure */ None)?;
-    check_members_return(point, &rollback)?;
-    let members = point.list_members().filter_map(|name| rollback.spec.services.get(name));
-    let files = members.flat_map(|spec| &spec.template.container.files);
-    let changed = files.filter(|file| {
+    check_members_return(returned.members.iter().copied(), &rollback)?;
+    // Without the steps of a point, the earlier images would start on the present data.
+    if preview_point(state, &Command::RollBack { rollback: Box::new(rollback.clone()) })
+        .is_none_or(|own| own.restores.is_none())
+    {
+        return Err(Rejection::Precondition(format!(
+            "stack {name} cannot return to release {to} with its data now; to see its releases: wharf rollout \
+             history {name}"
+        )));
+    }
+    let data = BTreeSet::from_iter(returned.data.iter().map(|entry| entry.data.clone()));
+    let spared = point.data.iter().map(|entry| entry.data.clone()).filter(|other| !data.contains(other));
+    Ok(ReturnPlan {
+        to,
+        taken,
+        losers: list_losers(state, stack, &data),
+        left: list_left_data(state, &returned, &rollback),
+        spared: spared.collect(),
+        changed_secrets: list_changed_secrets(state, stack, &returned, &rollback),
+        data,
+        rollback,
+    })
+}
+
+/// Returns the services that write to some data, themselves or through others.
+fn list_losers(state: &State, stack: &Stack, data: &BTreeSet<DataId>) -> BTreeSet<String> {
+    let writers = state.services_of(&stack.name).filter(|service| {
+        let own = state.list_writable_data(&service.name, &service.spec, &[&service.spec]);
+        own.keys().any(|own| data.contains(own))
+    });
+    let writers = writers.map(|service| &*service.name.service).collect();
+    list_users(state, &stack.name, &writers).into_iter().map(str::to_owned).collect()
+}
+
+/// Returns the written data that a return lacks, and that a service mounts afterwards.
+fn list_left_data(state: &State, returned: &ReturnScope<'_>, rollback: &Rollback) -> BTreeSet<DataId> {
+    let mounted = rollback.spec.services.iter().flat_map(|(name, spec)| {
+        state.list_writable_data(&ServiceName::new(&rollback.spec.name, name), spec, &[spec]).into_keys()
+    });
+    mounted.filter(|data| returned.left.contains(data) && state.may_be_written(data)).collect()
+}
+
+/// Returns the secrets of the returning services that have another value than at the point.
+fn list_changed_secrets(
+    state: &State,
+    stack: &Stack,
+    returned: &ReturnScope<'_>,
+    rollback: &Rollback,
+) -> BTreeSet<String> {
+    let restored = returned.members.iter().filter_map(|name| rollback.spec.services.get(*name));
+    // The removal of the stack has deleted their earlier values.
+    let undone = rollback.undoes.iter().filter_map(|number| stack.release(*number));
+    let removed = undone.filter(|release| release.origin == ReleaseOrigin::Removal).flat_map(|release| {
+        returned.members.iter().filter_map(|name| release.services.get(*name)?.before.as_deref())
+    });
+    let changed = restored.chain(removed).flat_map(|spec| &spec.template.container.files).filter(|file| {
         file.kind == FileKind::Secret
             && state.file(file.kind, &file.source).is_some_and(|stored| *stored.current != *file.version)
     });
-    let changed_secrets = changed.map(|file| file.source.clone()).collect();
-    let data = point.data.iter().map(|entry| entry.data.clone()).collect();
-    Ok(ReturnPlan { rollback, to, taken, data, gaps: point.gaps.clone(), changed_secrets })
+    changed.map(|file| file.source.clone()).collect()
 }
 
 /// Checks that a user who has named no release can mean the point of `source`, which leads to `to`.
@@ -293,8 +359,18 @@ pub fn check_no_automatic_return(state: &State, name: &str) -> Result<(), Reject
 /// Returns the time of the data with which a stack can return to the release `to`.
 #[must_use]
 pub fn find_restorable_time(state: &State, stack: &Stack, to: u64) -> Option<Timestamp> {
-    let (_, point) = choose_point(stack, Some(to)).ok()?;
-    if point.data.iter().all(|entry| state.is_in_place(entry)) { point.taken } else { None }
+    let (source, point) = choose_point(stack, Some(to)).ok()?;
+    find_time_if_in_place(state, stack, source, point)
+}
+
+fn find_time_if_in_place(
+    state: &State,
+    stack: &Stack,
+    source: &Release,
+    point: &RestorePoint,
+) -> Option<Timestamp> {
+    let data = state.find_return_scope(stack, source.number).data;
+    point.taken.filter(|_| !data.is_empty() && data.iter().all(|entry| state.is_in_place(entry)))
 }
 
 /// Returns the point that has the data of the release `number`, as a return to that release uses it.
@@ -335,13 +411,12 @@ fn choose_point(stack: &Stack, to: Option<u64>) -> Result<(&Release, &RestorePoi
         return Ok((release, point));
     };
     // Data that a later update has had does not fit the release, even if only that one has a point.
-    let has_had_data = |point: &RestorePoint| point.taken.is_some() || point.step == PointStep::Skipped;
     let later = stack.list_points().take_while(|(release, _)| release.number > to);
-    let next = later.filter(|(_, point)| has_had_data(point)).last();
+    let next = later.filter(|(_, point)| point.has_released_data()).last();
     let is_between = |own: &Release, point: &RestorePoint| own.number > to && own.number < point.first;
     let found = next.filter(|(_, point)| {
         let is_rollback = |own: &Release| own.origin == ReleaseOrigin::Rollback && own.undoes.contains(&to);
-        stack.release(to).is_some()
+        (stack.release(to).is_some() || (to, point.first) == (0, 1))
             && point.is_kept()
             && point.first > to
             && !stack.releases.iter().any(|own| is_between(own, point) && is_rollback(own))
@@ -349,12 +424,24 @@ fn choose_point(stack: &Stack, to: Option<u64>) -> Result<(&Release, &RestorePoi
     found.ok_or_else(|| lack_point(name))
 }
 
-/// Checks that the data of a point can be replaced now.
-fn check_data(state: &State, stack: &Stack, point: &RestorePoint) -> Result<(), Rejection> {
+/// Checks that the data of a return can be replaced now.
+fn check_data(
+    state: &State,
+    stack: &Stack,
+    point: &RestorePoint,
+    data: &[&PointData],
+) -> Result<(), Rejection> {
     let refuse = |reason: String| {
         Err(Rejection::Precondition(format!("the data of stack {} cannot return: {reason}", stack.name)))
     };
-    for entry in &point.data {
+    if data.is_empty() {
+        return refuse(format!(
+            "the changed services have no data of their own in the restore point. To return only their images: \
+             wharf rollout undo {}",
+            stack.name
+        ));
+    }
+    for entry in data {
         let (data, node) = (&entry.data, state.node_name(entry.node));
         if !state.is_in_place(entry) {
             return refuse(format!(
@@ -374,7 +461,7 @@ fn check_data(state: &State, stack: &Stack, point: &RestorePoint) -> Result<(), 
             "{name} may still run on a node that is down; if the machine is off: wharf node down NODE"
         ));
     }
-    match find_foreign_user(state, stack, point) {
+    match find_foreign_user(state, stack, data.iter().copied()) {
         Some(data) => refuse(format!("another stack or a single container uses {data}; stop that first")),
         None => Ok(()),
     }

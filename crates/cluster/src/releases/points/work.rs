@@ -4,7 +4,7 @@
 use super::{report, returns::plan_take_back};
 use crate::{
     command::{Command, PointNews},
-    handlers::{find_lost_task, is_entry},
+    handlers::{find_lost_task, is_entry, is_server},
     ids::Timestamp,
     model::{
         DataId, DesiredState, Mode, NodeState, PointData, PointStep, Release, ReleaseOutcome,
@@ -162,7 +162,7 @@ impl<'a> Steps<'a> {
         if let Some(name) = find_lost_task(state, stack, point) {
             return Some(format!("{name} may still run on a node that is down"));
         }
-        let user = super::returns::find_foreign_user(state, stack, point)?;
+        let user = super::returns::find_foreign_user(state, stack, point.data.iter())?;
         Some(format!("another stack or a single container uses {user}"))
     }
 
@@ -254,21 +254,57 @@ impl<'a> Steps<'a> {
         if planted_bugs::is_active(Bug::ClientsHeldForEver) {
             return Work::Wait(None);
         }
-        let deadline = point.since.plus(MAX_STARTING_TIME);
+        let is_update = point.restores.is_none();
         let mut members = self.list_services(point.list_members());
         members.retain(|service| !state.is_stopped(service) || service.stop.is_some());
-        let is_pointless = release.outcome == ReleaseOutcome::Failed
-            || (point.restores.is_none() && super::returns::find_obstacle(state, stack, point).is_some())
-            || members
-                .iter()
-                .any(|service| service.stop.is_some() && !point.writers.contains(&*service.name.service));
+        let has_stop = members
+            .iter()
+            .any(|service| service.stop.is_some() && !point.writers.contains(&*service.name.service));
+        if release.outcome == ReleaseOutcome::Failed
+            || (is_update && super::returns::find_obstacle(state, stack, point).is_some())
+            || (!is_update && has_stop)
+        {
+            return self.propose(PointNews::Admitted);
+        }
         members.retain(|service| point.interrupts(&service.name.service) && service.stop.is_none());
         let is_ready = members.iter().all(|service| self.is_ready(service));
+        // The migration goes on after a start, or when its node is back. Until then nobody could be served, and
+        // an admission would only end the way back.
+        let is_interrupted = has_stop || find_lost_task(state, stack, point).is_some();
+        if is_update && (self.is_application_stopped() || (is_interrupted && !is_ready)) {
+            return Work::Wait(None);
+        }
+        let deadline = self.find_last_attempt().plus(MAX_STARTING_TIME);
         let admission = if is_ready { self.find_trial_end(&members).min(deadline) } else { deadline };
-        if is_pointless || admission <= self.now {
+        if admission <= self.now {
             return self.propose(PointNews::Admitted);
         }
         Work::Wait(Some(admission))
+    }
+
+    /// Returns whether a person has stopped the changed services, or one of them that clients connect to.
+    fn is_application_stopped(&self) -> bool {
+        let changed = self.list_services(self.point.services.keys());
+        let stopped = Vec::from_iter(changed.iter().filter(|service| service.stop.is_some()));
+        !stopped.is_empty()
+            && (stopped.len() == changed.len() || stopped.iter().any(|own| is_entry(&own.spec)))
+    }
+
+    /// Returns the time since which the new versions have been able to start. A stop, or a node that is down,
+    /// must not use up their time.
+    fn find_last_attempt(&self) -> Timestamp {
+        let Steps { state, point, now, .. } = *self;
+        let services = self.list_services(point.services.keys().chain(&point.dependencies));
+        let starts = services.iter().filter(|service| service.stop.is_none()).filter_map(|service| {
+            let tasks = || state.tasks_of(service.id);
+            tasks().find(|task| state.precedes_stop(task))?;
+            let later = tasks().filter(|task| !state.precedes_stop(task)).map(|task| task.created).min();
+            // The orchestrator has yet to create the tasks of a service that is started again.
+            later.or_else(|| is_server(state, service).then_some(now))
+        });
+        let tasks = services.iter().flat_map(|service| state.tasks_of(service.id));
+        let returns = tasks.filter_map(|task| state.node(task.node?)).map(|node| node.status.since);
+        starts.chain(returns).fold(point.since, Ord::max)
     }
 
     /// Returns the time until which services that are ready still go without clients. A service without a

@@ -13,7 +13,7 @@ use crate::{
         domain::{Domain, change},
         history::Content,
         nodes::describe_trouble,
-        releases::is_oldest_dispensable,
+        release_limit::is_oldest_dispensable,
         tasks::events::describe_loss,
     },
 };

@@ -36,7 +36,9 @@ impl Domain for Services {
         match event {
             Event::StackUpdated { stack, volumes } => update_stack(state, stack, volumes),
             Event::StackRemoved { stack } => {
-                state.stacks.remove(stack);
+                if let Some(removed) = state.stacks.remove(stack) {
+                    crate::state::removed_stacks::keep(state, removed);
+                }
                 projects::remove_stack(state, stack);
             }
             Event::ServiceCreated { id, name, spec } => create_service(state, *id, name, spec),
@@ -248,13 +250,14 @@ fn update_stack(state: &mut State, name: &Arc<str>, volumes: &BTreeMap<String, V
     } else {
         let stack = Stack {
             name: name.to_string(),
-            version: 1,
+            version: state.find_next_release(name),
             volumes: volumes.clone(),
             created: now,
             updated: now,
-            releases: Vec::new(),
+            releases: state.find_continued_stack(name).map(|own| own.releases.clone()).unwrap_or_default(),
             failed_build: None,
         };
+        state.removed_stacks.remove(name);
         state.stacks.insert(name.clone(), Arc::new(stack));
     }
 }

@@ -65,7 +65,7 @@ pub(in crate::state) fn set_point_volumes(
     choose: impl Fn(&State, &str, &RestorePoint, &PointData) -> Option<VolumeId>,
 ) {
     let mut changes = Vec::new();
-    for (name, stack) in &state.stacks {
+    for (name, stack) in state.stacks.iter().chain(&state.removed_stacks) {
         for (position, release) in stack.releases.iter().enumerate() {
             let Some(point) = release.point.as_deref() else { continue };
             for (index, entry) in point.data.iter().enumerate() {
@@ -77,7 +77,7 @@ pub(in crate::state) fn set_point_volumes(
         }
     }
     for (name, position, index, chosen) in changes {
-        change(&mut state.stacks, &name, |stack| {
+        change(state.find_stack_records(&name), &name, |stack| {
             if let Some(point) = &mut Arc::make_mut(&mut stack.releases[position]).point {
                 Arc::make_mut(point).data[index].volume = chosen;
             }

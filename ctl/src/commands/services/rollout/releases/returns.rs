@@ -12,7 +12,7 @@ use crate::{
     steps::follow::{self, Scope, StateBeforeChange},
 };
 use wharf_cluster::diff::Disclosure;
-use wharf_proto::v1::{PlanUndoRequest, UndoRolloutRequest};
+use wharf_proto::v1::{DataReturn, PlanUndoRequest, UndoRolloutRequest};
 
 /// Shows the plan for the return, asks, and makes that change. `name` is the argument of the command. Returns
 /// what to wait for.
@@ -23,6 +23,7 @@ pub(crate) async fn return_with_data(
     client: &Client,
     name: &str,
     UndoOptions { to, yes, disclosure, .. }: UndoOptions,
+    accepts_loss: bool,
 ) -> Result<(Scope, StateBeforeChange)> {
     // The option is only for stacks, so a service with the name of its stack is never meant.
     let (stack, service) = name.split_once('/').unwrap_or((name, ""));
@@ -38,11 +39,17 @@ pub(crate) async fn return_with_data(
     let Some(returned) = &undo.data_return else {
         return Err(Failure::failed("the cluster has no restore points yet: upgrade all controllers"));
     };
-    print_line(&format!("Returning to release {}, with its data", undo.to))?;
+    print_line(&match undo.to {
+        0 => "Returning the data to the time before the first release, and removing the services".to_owned(),
+        to => format!("Returning to release {to}, with its data"),
+    })?;
     print_plan(stack, &undo)?;
     if let Some(warning) = releases.iter().find(|release| release.number == undo.to).and_then(warn_of_target)
     {
         print_sentence(&warning)?;
+    }
+    if !accepts_loss && !returned.left.is_empty() {
+        return Err(Failure::failed(DataReturn::refuse_loss(&returned.left)));
     }
     confirm(&returned.ask(stack, undo.to), yes).await?;
     let before = follow::record_state(client, &[stack]).await?;
@@ -51,6 +58,7 @@ pub(crate) async fn return_with_data(
         to,
         expected_version: undo.plan.as_ref().map(|plan| plan.version),
         with_data: true,
+        accepts_loss,
         ..Default::default()
     };
     let release = request_undo(client, stack, request).await?.unwrap_or_default();

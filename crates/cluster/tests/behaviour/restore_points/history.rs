@@ -1,0 +1,77 @@
+//! A point lives as long as it was promised, however many releases follow.
+
+use super::*;
+
+fn create_pair(wiki: &str, web: &str) -> StackSpec {
+    edit(create_wiki(wiki), "worker", |worker| {
+        web.clone_into(&mut worker.template.container.image);
+        worker.rollback_hints.is_built = true;
+        worker.rollback_hints.is_default = true;
+    })
+}
+
+fn get_point_of(world: &World, number: u64) -> &RestorePoint {
+    get_stack(world).release(number).unwrap().point.as_deref().unwrap()
+}
+
+#[test]
+fn a_point_keeps_its_release_in_a_full_history() {
+    let mut world = start_wiki(1);
+    apply(&mut world, create_wiki("wiki:2"));
+    let create = |round: u32| {
+        let mut spec = edit(create_wiki("wiki:2"), "app", |app| {
+            app.template.container.environment.insert("ROUND".to_owned(), round.to_string());
+        });
+        // The only changes of these services are in releases that the stack no longer lists.
+        if round >= 3 {
+            spec.services.get_mut("db").unwrap().template.container.user = Some("late".to_owned());
+        }
+        if round >= 5 {
+            spec.services.insert("cache".to_owned(), replicated("cache:1", 1));
+        }
+        spec
+    };
+    for round in 0..40 {
+        apply(&mut world, create(round));
+        world.request(Command::RestartService { service: ServiceName::new("shop", "worker") }).unwrap();
+        world.run_for(MINUTE);
+    }
+    let stack = get_stack(&world);
+    assert!(stack.releases.len() <= 32, "{}", stack.releases.len());
+    // Each listed release is still a way back.
+    let oldest_merged = &stack.releases[2];
+    let (_, undo) = plan_stack_undo(&world.state, "shop", Some(oldest_merged.number)).unwrap();
+    let round = u32::try_from((oldest_merged.number - 3) / 2).unwrap();
+    assert!(round > 5);
+    assert_eq!(
+        undo.spec.services["app"].template.container,
+        create(round).services["app"].template.container
+    );
+
+    assert_eq!(return_to(&mut world, None).to, 1);
+    assert_eq!(world.running_images("shop/app"), ["wiki:1"]);
+    assert!(world.service("shop/app").spec.template.container.environment.is_empty());
+    assert_eq!(world.service("shop/db").spec.template.container.user, None);
+    assert!(world.state.service_named(&ServiceName::new("shop", "cache")).is_none());
+}
+
+#[test]
+fn frequent_builds_push_out_neither_a_failure_nor_the_update_of_another_service() {
+    let mut world = create_world(1);
+    apply(&mut world, create_pair("wiki:1", "web:1"));
+    apply(&mut world, create_pair("wiki:2", "web:1"));
+    apply(&mut world, create_pair("wiki:2", "web@failing"));
+    assert_eq!(list_outcomes(&world)[2], ReleaseOutcome::RolledBack);
+    assert!(get_point_of(&world, 3).is_kept(), "{:?}", get_point_of(&world, 3));
+    for build in 2..45 {
+        apply(&mut world, create_pair("wiki:2", &format!("web:{build}")));
+    }
+    let kept = get_stack(&world).list_points().filter(|(_, point)| point.is_kept());
+    let kept = Vec::from_iter(kept.map(|(release, _)| release.number));
+    assert_eq!(kept[KEPT_POINTS..], [3, 2], "{kept:?}");
+    return_to(&mut world, Some(1));
+    assert_eq!(
+        [world.running_images("shop/app"), world.running_images("shop/worker")],
+        [["wiki:1"], ["web:1"]]
+    );
+}
