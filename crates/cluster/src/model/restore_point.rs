@@ -231,6 +231,8 @@ pub enum ReturnObstacle {
     NoEarlierVersion,
     /// All data of the point belongs to other applications.
     NoOwnData,
+    /// No node had reported a write, so the update has held no clients back.
+    Unwritten,
 }
 
 impl fmt::Display for ReturnObstacle {
@@ -257,6 +259,7 @@ impl fmt::Display for ReturnObstacle {
             ReturnObstacle::OwnBuild => f.write_str("an own build holds no clients back"),
             ReturnObstacle::Undeclared(name) => write!(f, "{name} has data, and is not in depends_on"),
             ReturnObstacle::NoEarlierVersion => f.write_str("the stack has no earlier version"),
+            ReturnObstacle::Unwritten => f.write_str("no write was known when the update began"),
             ReturnObstacle::NoOwnData => f.write_str("it belongs to other applications"),
         }
     }

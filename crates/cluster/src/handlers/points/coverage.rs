@@ -36,6 +36,13 @@ impl Coverage {
         self.data.iter().any(|entry| self.written.contains(&entry.data))
     }
 
+    /// Counts the covered volumes as written, except for the files of the project. Nodes report a first write
+    /// only after some seconds, and it may come at any moment before the new version starts.
+    pub(super) fn assume_written(&mut self, state: &State) {
+        let is_plain = |data: &&DataId| matches!(data, DataId::Volume(name) if state.volume(name).is_some_and(|own| own.spec.directory.is_none()));
+        self.written.extend(self.data.iter().map(|entry| &entry.data).filter(is_plain).cloned());
+    }
+
     /// Adds the written data of other applications. That must not stop an update, so it is optional, and
     /// this leaves out what is on a node that is down.
     pub(super) fn add_precautions(&mut self, state: &State, others: Coverage) {

@@ -113,6 +113,10 @@ impl<'a> Plan<'a> {
         }
         let reach = Reach::find(self.state, &graph, &renewed);
         let mut coverage = self.cover(&graph, &reach.related);
+        let is_unwritten = coverage.written.is_empty();
+        if is_unwritten && !is_declined {
+            coverage.assume_written(self.state);
+        }
         let (affected, has_own_data) = (coverage.list_all(), !coverage.written.is_empty());
         if is_declined {
             let gaps = coverage.written.into_iter().map(|data| (data, Gap::Declined));
@@ -142,6 +146,7 @@ impl<'a> Plan<'a> {
         self.decide_on_return(&graph, &predecessors, &mut point, undeclared);
         let reasons = [
             (!has_own_data, ReturnObstacle::NoOwnData),
+            (is_unwritten, ReturnObstacle::Unwritten),
             (self.first == 1, ReturnObstacle::NoEarlierVersion),
             (self.has_only_own_builds(&graph, &renewed), ReturnObstacle::OwnBuild),
         ];

@@ -185,7 +185,7 @@ fn find_default_point(stack: &Stack) -> Option<(&Release, &RestorePoint)> {
 #[must_use]
 pub fn find_return_offer(state: &State, stack: &Stack) -> Option<ReturnOffer> {
     let (release, last) = stack.list_points().find(|(_, point)| point.is_kept())?;
-    last.list_own_data().next()?;
+    last.list_own_data().find(|entry| state.may_be_written(&entry.data))?;
     let has_failed = matches!(release.outcome, ReleaseOutcome::Failed | ReleaseOutcome::RolledBack);
     let has_started = release.services.values().any(|change| change.progress != Progress::Waiting);
     let mut later = stack.releases.iter().filter(|later| later.number > release.number);

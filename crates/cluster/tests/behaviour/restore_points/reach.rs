@@ -108,6 +108,15 @@ fn a_server_without_data_takes_no_data_of_others_back() {
 }
 
 #[test]
+fn a_write_that_no_node_has_reported_yet_is_in_the_point() {
+    let mut world = create_world(1);
+    world.agents.values_mut().for_each(|agent| agent.finding = Some(DataFinding::Unwritten));
+    apply(&mut world, create_wiki("wiki:1"));
+    let point = preview_point(&world.state, &to_command(create_wiki("wiki:2"))).unwrap();
+    assert_eq!((point.data.len(), &point.obstacle), (2, &Some(ReturnObstacle::Unwritten)));
+}
+
+#[test]
 fn a_volume_that_its_key_leaves_out_is_left_behind() {
     let exclude = |mut spec: StackSpec| {
         let labels = [(RESTORE_POINT_LABEL.to_owned(), "false".to_owned())].into();
