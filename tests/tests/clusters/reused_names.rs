@@ -1,4 +1,4 @@
-//! A volume's name that changes hands, with the real restic: backups and restore points stay with their volume.
+//! A name that changes hands, with the real restic: backups and restore points stay with their volume.
 
 use std::{fs, path::Path};
 use wharf_tests::{Cluster, Options, import_busybox, wait_until};

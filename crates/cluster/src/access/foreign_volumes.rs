@@ -14,6 +14,7 @@ use crate::{
     state::State,
 };
 use std::{collections::BTreeSet, sync::Arc};
+use wharf_units::CommandLine;
 
 /// Checks the volumes that a command newly gives to a stack. The commands that are not named here change no
 /// mounts.
@@ -91,9 +92,10 @@ fn check_single_service(state: &State, name: &ServiceName, spec: &ServiceSpec) -
             && !is_used_by(state, stack, &volume)
             && !has_permit(state, stack, &volume)
         {
+            let command = CommandLine::wharf(["permit", "add", stack, format!("volume:{volume}").as_str()]);
             return Err(Subject::Volume(&volume).explain(&format!(
-                "it exists already, and the users of stack {owner} can read it: choose another name; to share \
-                 it, an admin runs: wharf permit add {stack} volume:{volume}"
+                "it exists already, and the users of stack {owner} can read it: choose another name; if it is \
+                 to be shared, an admin can allow it: {command}"
             )));
         }
     }

@@ -100,7 +100,6 @@ pub(crate) fn list_omitted_paths(state: &State) -> Vec<(Arc<str>, &Service, Omis
             omitted.push((usage.path.clone(), *writer, omission));
         }
     }
-    omitted.dedup_by(|later, earlier| later.0 == earlier.0);
     omitted
 }
 

@@ -191,7 +191,7 @@ fn remove_everywhere(state: &State, volume: &Volume, record: VolumeRecord) -> Ve
         events.extend(unreported.into_iter().map(request_deletion));
         events.push(Event::VolumeRemoving { name: name() });
     }
-    // Restore points stay on their node when a volume moves. A node that is away deletes them when it is back.
+    // Restore points stay on their node when a volume moves. An absent node deletes them when it is back.
     if volume.spec.can_be_copied() {
         let former = volume.former_homes.iter().filter_map(|id| state.node(*id));
         let others =

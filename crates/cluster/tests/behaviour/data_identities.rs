@@ -442,6 +442,10 @@ fn two_stacks_with_one_path_on_two_nodes_have_their_own_backups() {
         world.recreate_replica();
     };
     for own in nodes {
+        measure(&mut world, own, "it is a file");
+    }
+    assert_eq!(describe_omissions(&world).matches("it is a file").count(), 2, "each stack is told");
+    for own in nodes {
         measure(&mut world, own, "");
     }
     world.run_for(DAY);
