@@ -113,6 +113,12 @@ fn the_next_owner_of_a_name_gets_neither_backups_nor_points() {
     run_when_possible(&cluster, "--context bob volume create pgdata --node a2");
     assert_eq!(list_backups(&cluster, "bob", "pgdata").last(), Some(&of_bank));
     assert_eq!(read_rows(&cluster, "bob", "--backup latest ", "pgdata"), "accounts");
+
+    // A point stays with its volume when the stack goes.
+    write_rows(&cluster, "bank_data", "loans");
+    apply_bank(&cluster, &import_busybox(&cluster, "3"), "bank_data");
+    cluster.run_line("down bank --yes");
+    assert_eq!(read_rows(&cluster, "bob", "--point 3 ", "bank_data"), "loans");
 }
 
 /// Ann's volume has the backups `earlier` under its first name, and gets another one under its new name.

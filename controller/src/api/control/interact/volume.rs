@@ -98,7 +98,7 @@ fn find_point<'a>(state: &'a State, volume: &Volume, release: &str) -> Result<Vo
     points.sort_by_key(|found| volume.stack.as_deref() != Some(found.stack));
     let mut numbered = Vec::new();
     for found in points {
-        let Some(stack) = state.stack(found.stack) else { continue };
+        let Some(stack) = state.find_point_owner(found.stack) else { continue };
         let numbers = stack.releases.iter().rev().map(|own| own.number);
         let has_data = |number: &u64| {
             find_point_with_data(stack, *number).is_some_and(|point| point.name == found.point.name)
