@@ -99,7 +99,18 @@ fn an_update_starts_only_with_all_files_and_returns_on_a_full_disk() {
     run("truncate -s 60000000 /db/app.sqlite");
     let old = run("cd /db; md5sum *; stat -c %h *");
     let output = update();
-    assert!(output.contains("is rolled back"), "{output}");
+    assert!(output.contains("no confirmed write is lost"), "{output}");
     assert_eq!(run("cd /db; md5sum *; stat -c %h *"), old);
     cluster.wait_for_exit("status", 1, &["given up"]);
+
+    // With a repository, a database returns that does not fit on its disk twice.
+    let repository = cluster.path("repository");
+    fs::create_dir(&repository).unwrap();
+    let password = cluster.write_file("password", "3f1c0b7a9d5e48c2a6b4d8e0f2a1c3b5");
+    cluster.run_line(&format!("backup --repository {repository} --password-file {password}"));
+    run("yes orders | head -c 110000000 >/db/app.sqlite");
+    let old = run("cd /db; md5sum *; stat -c %h *");
+    let output = update();
+    assert!(output.contains("no confirmed write is lost"), "{output}");
+    assert_eq!(run("cd /db; md5sum *; stat -c %h *"), old);
 }

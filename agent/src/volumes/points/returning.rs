@@ -7,6 +7,8 @@
 //! *vacancy* in the store: a number without a file. The rewrite moves the file there. On a full disk, it also
 //! moves the copies of the point into the data. That leaves vacancies, which the undo fills in the same way.
 
+mod clearing;
+
 use std::collections::{HashMap, HashSet};
 use std::fs::{self, File};
 use std::io;

@@ -145,7 +145,7 @@ impl Node {
         if lack.paths.is_empty() {
             return Ok(());
         }
-        self.step(point, |step| step.make_room(lack.bytes))?;
+        self.step(point, |step| step.prepare_download(lack.bytes))?;
         let download = tempfile::tempdir_in(&self.volumes)?;
         for path in lack.saved_paths.iter().map(|path| super::live::to_path(path)) {
             fs::create_dir_all(download.path().join(path).parent().unwrap())?;

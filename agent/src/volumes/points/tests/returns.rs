@@ -114,6 +114,37 @@ fn a_renamed_file_is_found_in_the_backup_by_its_hash() {
 }
 
 #[test]
+fn migrated_files_are_cleared_away_if_the_backup_does_not_fit_beside_them() {
+    let node = Node::new(Disk::Ext4, 100);
+    node.write("app.sqlite", 55 * MIB);
+    node.write("photo", MIB);
+    node.run("touch -d 2001-01-01 *");
+    let old = node.describe();
+    node.back_up();
+    node.take("r1");
+    node.tamper("app.sqlite");
+    node.run("mv photo picture; echo a > note");
+    node.fill(&node.data.join("temporary"), 0);
+    let error = anyhow::Error::from(node.prepare("r1").unwrap_err());
+    assert_eq!(classify_failure(&error), Some(StepFailure::NoRoom));
+    node.step("r1", |step| step.set_aside("r2").unwrap());
+    node.step("r1", |step| step.replace("r2").unwrap_err());
+    node.step("r1", |step| step.clear("r2", 500 * MIB as u64).unwrap_err());
+    assert_eq!(node.store().find_unfinished_return(), None, "nothing goes if that would not suffice");
+
+    for _ in 0..2 {
+        node.step("r1", |step| step.clear("r2", 55 * MIB as u64).unwrap());
+    }
+    node.run("test -e picture -a -e note");
+    assert!(node.store().find_unfinished_return().is_some());
+    node.prepare("r1").unwrap();
+    node.step("r1", |step| step.replace("r2").unwrap());
+    assert_eq!(node.describe(), old);
+    node.store().settle("r2").unwrap();
+    assert_eq!(node.list(), ["r1"], "a point that lacks files is given up");
+}
+
+#[test]
 fn the_last_round_has_each_write_and_reads_no_unchanged_file() {
     let node = create_wiki(Disk::Ext4);
     let mapped = File::options().read(true).write(true).open(node.data.join("uploads/8")).unwrap();

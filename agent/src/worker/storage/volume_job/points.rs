@@ -20,11 +20,13 @@ use wharf_cluster::model::DataId;
 use wharf_proto::project::CONTENT_NAME;
 use wharf_proto::v1::point_step::Step as Point;
 use wharf_proto::v1::volume_step::Step;
-use wharf_proto::v1::{CopiedVolume, CopyRound, PointReturn, PointStep, StoredPoint, VolumeReply};
+use wharf_proto::v1::{
+    CopiedVolume, CopyRound, PointReturn, PointStep, StepFailure, StoredPoint, VolumeReply,
+};
 
 use super::Job;
 use super::files::{JobFiles, NodePath};
-use crate::volumes::points::{Keeping, Lack, complete_points, expiry};
+use crate::volumes::points::{Keeping, Lack, classify_failure, complete_points, expiry};
 use crate::worker::Worker;
 use crate::worker::storage::named_volumes::{INCOMING_PREFIX, IncomingVolume, is_volume_name};
 
@@ -70,10 +72,7 @@ impl Job {
             Point::SetAside(request) => reply.points.push(self.set_aside(request).await?),
             Point::Replace(request) => {
                 self.worker.wait_until_users_cleaned_up(&self.name).await?;
-                let replace = move |files: &mut JobFiles| {
-                    files.rewrite_data(&request, |returning, previous| returning.replace(previous))
-                };
-                self.use_files(replace).await?;
+                self.replace(request).await?;
                 self.worker.refresh_volumes().await;
             }
             Point::UndoReplace(request) => self.use_files(move |files| undo(files, &request)).await?,
@@ -94,11 +93,12 @@ impl Job {
             let (volumes, bytes) = (self.worker.volumes_dir().to_owned(), lack.bytes);
             let name = point.to_owned();
             let create = move |files: &mut JobFiles| {
-                files.use_return(&name, |returning| returning.make_room(bytes))?;
+                files.use_return(&name, |returning| returning.prepare_download(bytes))?;
                 // The copy never becomes a volume, so its name does not matter.
                 Ok((IncomingVolume::create(&volumes, "point")?, files.locate_in_backup()))
             };
-            let (copy, prefix) = self.use_files(create).await?;
+            let created = self.use_files(create).await;
+            let (copy, prefix) = created.context("the files that have changed must come from the backup")?;
             let paths = join_paths(&prefix, &lack);
             self.progress.expect_bytes(bytes);
             let downloaded = restic.download_files(&lack.backup, &paths, copy.directory()).await;
@@ -115,6 +115,28 @@ impl Job {
         Ok(lack.check()?)
     }
 
+    /// Gives the data the files of the point. An open repository allows to clear files away for a download.
+    async fn replace(&self, request: PointReturn) -> Result<()> {
+        let rewrite = |request: PointReturn| {
+            self.use_files(move |files| files.rewrite_data(&request, |step, previous| step.replace(previous)))
+        };
+        let Err(error) = rewrite(request.clone()).await else { return Ok(()) };
+        let (Some(restic), Some(StepFailure::PointIncomplete)) = (&self.restic, classify_failure(&error))
+        else {
+            return Err(error);
+        };
+        let Lack { bytes, backup, .. } = self.find_lack(&request.point).await?;
+        // Nothing goes for a backup that is out of reach.
+        restic
+            .plan_download(&backup)
+            .await
+            .with_context(|| format!("cannot read the point's backup {backup}"))?;
+        let PointReturn { point, previous } = request.clone();
+        self.use_files(move |files| files.use_return(&point, |step| step.clear(&previous, bytes))).await?;
+        self.prepare_return(&request.point).await?;
+        rewrite(request).await
+    }
+
     async fn find_lack(&self, point: &str) -> Result<Lack> {
         let point = point.to_owned();
         self.use_files(move |files| files.use_return(&point, |returning| returning.prepare())).await
@@ -127,7 +149,11 @@ impl Job {
             return Ok(summary);
         }
         self.worker.wait_until_users_cleaned_up(&self.name).await?;
-        self.prepare_return(&request.point).await?;
+        match self.prepare_return(&request.point).await {
+            // `replace` makes that room, or fails before it changes anything.
+            Err(error) if classify_failure(&error) == Some(StepFailure::NoRoom) => {}
+            prepared => prepared?,
+        }
         self.use_files(move |files| {
             files.use_return(&request.point, |step| step.set_aside(&request.previous))
         })

@@ -1,22 +1,26 @@
 //! Gives a stack the data of an earlier point. The nodes can repeat each step, in any stream.
 
 use anyhow::Result;
+use futures::future::join_all;
 
 use super::{
     lead::shorten,
-    nodes::{OpenData, open_all, run_each, run_to_end, wait_for_agents, wrap},
+    nodes::{OpenData, open_all, run_to_end, wait_for_agents, wrap},
 };
 use crate::features::volume_jobs::{
-    Job, JobVolume, agent_job::is_disconnection, repositories::Access, standbys,
+    Job, JobVolume,
+    agent_job::{find_step_failure, is_disconnection},
+    repositories::Access,
+    standbys,
 };
 use wharf_cluster::{
     command::PointNews,
     model::{DataId, PointStep, RestorePoint, RestoredPoint},
     releases::points::can_back_up,
 };
-use wharf_proto::v1::{PointReturn, point_step, volume_step::Step};
+use wharf_proto::v1::{PointReturn, StepFailure, point_step, volume_step::Step};
 
-/// Opens the data with its repositories, from which the nodes take the shared files that have changed.
+/// Opens the data with its repositories, from which the nodes take the files that they lack.
 async fn open_with_repositories(job: &Job, point: &RestorePoint) -> Result<Vec<OpenData>> {
     let mut opened = open_all(job, &point.data).await?;
     for open in &mut opened {
@@ -56,7 +60,14 @@ pub(super) async fn prepare_or_set_aside(
     };
     job.send_note(note.to_owned());
     let mut opened = open_with_repositories(job, point).await?;
-    run_each(&mut opened, vec![wrap(step); point.data.len()]).await?;
+    let step = wrap(step);
+    for result in join_all(Vec::from_iter(opened.iter_mut().map(|open| open.run(step.clone())))).await {
+        match result {
+            // The replacement makes that room.
+            Err(error) if restored.is_automatic && find_step_failure(&error) == StepFailure::NoRoom => {}
+            result => drop(result?),
+        }
+    }
     Ok(news)
 }
 
@@ -85,9 +96,17 @@ pub(super) async fn replace(job: &Job, point: &RestorePoint, restored: &Restored
 
 /// Repeats a step until all nodes have answered. No task can start with their data before that.
 async fn insist(job: &Job, point: &RestorePoint, step: point_step::Step) -> Result<()> {
+    let may_clear = point.is_automatic() && matches!(step, point_step::Step::Replace(_));
     let step = wrap(step);
     loop {
-        let result = match open_all(job, &point.data).await {
+        // With a repository, a node may give up migrated files for the room to download the earlier ones. Only
+        // the data of an automatic return is certain to have no confirmed write.
+        let opened = if may_clear {
+            open_with_repositories(job, point).await
+        } else {
+            open_all(job, &point.data).await
+        };
+        let result = match opened {
             Ok(mut opened) => run_to_end(&mut opened, &step).await,
             Err(error) => Err(error),
         };
