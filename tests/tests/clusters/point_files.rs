@@ -17,7 +17,7 @@ services:
     volumes: ['films:/films', 'ROOT/path:/path', './project:/project', 'ROOT/title:/title']
     deploy: {update_config: {monitor: 1s}, rollback_config: {monitor: 1s}}
 volumes:
-  films: {x-wharf-backup: {repository: ROOT/repository, secrets: {password: word}}}
+  films: {x-wharf-backup: {repository: ROOT/repository, keep: {last: 1}, secrets: {password: word}}}
 secrets: {word: {file: ./word}}
 "#;
 
@@ -47,6 +47,8 @@ fn saved_files_and_paths_of_the_node_return() {
     assert_eq!(read_titles().trim(), "1 2 1 2 1 2 1 2");
     run("cd /films; for film in *.mp4; do echo converted >>$film; done; chown -R 9 .");
     let converted = hash_films();
+    // Retention must spare the backup of the point.
+    cluster.run_line("volume backup tv_films");
 
     cluster.run_line("rollout undo tv --with-data --yes");
     assert_eq!(read_titles().trim(), "1 1 1 1 1 1 1 1");
