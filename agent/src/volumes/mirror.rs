@@ -6,13 +6,15 @@
 //! * `scanner`: finds the changes of the original; `replica`: applies them to the copy
 //! * `blocks`: finds the changed parts of a file's content
 //! * `description`: reads a file's metadata, and computes the digest; `version`: its part that shows a write
+//! * `settling`: says when that part can be trusted
 //! * `extras`: preserves the properties of files that a backup with restic loses
 
 pub(super) mod blocks;
 pub(super) mod description;
 pub(crate) mod extras;
 pub(super) mod replica;
-pub(super) mod scanner;
+mod scanner;
+pub(super) mod settling;
 #[cfg(test)]
 mod tests;
 mod version;
@@ -24,7 +26,7 @@ use tonic::codegen::Bytes;
 use wharf_proto::v1::FileUpdate;
 
 pub(crate) use replica::Replica;
-pub(crate) use scanner::{Round, Scanner};
+pub(crate) use scanner::{Round, Scanner, measure_files};
 pub(crate) use version::Version;
 
 /// Receiver of the changes of a directory.

@@ -5,20 +5,21 @@
 //! written block is read back and hashed. `Replica::finish` computes the digest of the copy from these
 //! hashes, and compares it with the digest of the original.
 
+use std::cell::RefCell;
 use std::collections::HashMap;
 use std::ffi::OsStr;
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{
-    DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt, lchown, symlink,
-};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, PermissionsExt, fchown, lchown, symlink};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use rustix::fs::{
     AtFlags, CWD, FallocateFlags, IFlags, Mode, OFlags, ResolveFlags, Timespec, Timestamps, UTIME_OMIT,
-    fallocate, ioctl_ficlone, ioctl_getflags, ioctl_setflags, mknodat, openat2, utimensat,
+    fallocate, flistxattr, futimens, ioctl_ficlone, ioctl_getflags, ioctl_setflags, mknodat, openat, openat2,
+    utimensat,
 };
 use rustix::io::Errno;
 use tonic::codegen::Bytes;
@@ -41,14 +42,23 @@ pub(crate) struct Replica {
     directory_times: HashMap<Bytes, Timespec>,
     /// Path and descriptor of the file that was written last, so that its next block need not open it again.
     open_file: Option<(Bytes, File)>,
+    /// The same for the directory that was used last.
+    open_directory: RefCell<Option<(PathBuf, Arc<OwnedFd>)>>,
+    /// False once the file system has said that it has no reflinks of the originals.
+    may_clone: bool,
 }
 
-/// Path of a file in the copy, in the form `/proc/self/fd/PARENT/NAME`. Only its last part can be a symbolic
-/// link.
-struct Location {
-    path: PathBuf,
-    /// Keeps the descriptor open that `path` names.
-    _parent: OwnedFd,
+/// Name of a file in an open directory of the copy.
+struct Location<'a> {
+    parent: Arc<OwnedFd>,
+    name: &'a OsStr,
+}
+
+impl Location<'_> {
+    /// Returns a path of which only the last part can be a symbolic link. It is valid while this value exists.
+    fn path(&self) -> PathBuf {
+        Path::new(&format!("/proc/self/fd/{}", self.parent.as_raw_fd())).join(self.name)
+    }
 }
 
 impl Replica {
@@ -57,7 +67,15 @@ impl Replica {
     pub(crate) fn create(path: PathBuf) -> io::Result<Self> {
         DirBuilder::new().recursive(true).mode(0o700).create(&path)?;
         let root = File::open(&path)?;
-        Ok(Replica { path, root, blocks: HashMap::new(), directory_times: HashMap::new(), open_file: None })
+        Ok(Replica {
+            path,
+            root,
+            blocks: HashMap::new(),
+            directory_times: HashMap::new(),
+            open_file: None,
+            open_directory: RefCell::default(),
+            may_clone: true,
+        })
     }
 
     /// Completes the copy after the last round, and compares it with the digest of the original. Blocks.
@@ -82,12 +100,12 @@ impl Replica {
     /// Sets the modification times of directories, which were put off until all files exist. Callers that
     /// have no digest to verify complete the copy with this function instead of `finish`.
     pub(crate) fn set_directory_times(&self) -> io::Result<()> {
-        self.directory_times.iter().try_for_each(|(path, time)| set_time(&self.locate(path)?.path, *time))
+        self.directory_times.iter().try_for_each(|(path, time)| set_time(&self.locate(path)?.path(), *time))
     }
 
     /// Returns the metadata of a file, if it exists.
     pub(super) fn find_file(&self, path: &[u8]) -> Option<fs::Metadata> {
-        self.locate(path).and_then(|location| location.path.symlink_metadata()).ok()
+        self.locate(path).and_then(|location| location.path().symlink_metadata()).ok()
     }
 
     /// Remembers the current modification time of a file's directory, so that
@@ -103,27 +121,35 @@ impl Replica {
 
     /// Resolves a path relative to the copy; the empty path is the root. Fails if the file's directory lies
     /// outside of the copy, or is reached through a symbolic link.
-    fn locate(&self, path: &[u8]) -> io::Result<Location> {
+    fn locate<'a>(&self, path: &'a [u8]) -> io::Result<Location<'a>> {
         let path = Path::new(OsStr::from_bytes(path));
         let (parent, name) = match path.parent().zip(path.file_name()) {
             Some(parts) => parts,
             None if path.as_os_str().is_empty() => (path, OsStr::new(".")),
             None => return Err(io::ErrorKind::InvalidInput.into()),
         };
+        let mut last = self.open_directory.borrow_mut();
+        if let Some((_, opened)) = last.as_ref().filter(|(path, _)| path.as_os_str() == parent.as_os_str()) {
+            return Ok(Location { parent: opened.clone(), name });
+        }
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
-        let parent_fd = openat2(&self.root, Path::new(".").join(parent), flags, Mode::empty(), resolve)?;
-        let path_through_fd = Path::new(&format!("/proc/self/fd/{}", parent_fd.as_raw_fd())).join(name);
-        Ok(Location { path: path_through_fd, _parent: parent_fd })
+        let opened =
+            Arc::new(openat2(&self.root, Path::new(".").join(parent), flags, Mode::empty(), resolve)?);
+        *last = Some((parent.to_owned(), opened.clone()));
+        Ok(Location { parent: opened, name })
     }
 
     fn apply(&mut self, path: &Bytes, update: Update) -> io::Result<()> {
         match update {
             Update::Remove(_) => self.remove(path),
-            Update::Create(file_type) => {
-                self.remove(path)?;
-                self.create_file(path, &file_type)
-            }
+            Update::Create(file_type) => match self.create_file(path, &file_type) {
+                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+                    self.remove(path)?;
+                    self.create_file(path, &file_type)
+                }
+                created => created,
+            },
             Update::Size(size) => {
                 // Forgets the hashes of the blocks beyond the new end.
                 self.blocks.entry(path.clone()).or_default().split_off(&size);
@@ -139,11 +165,12 @@ impl Replica {
         if path.is_empty() {
             return Err(io::ErrorKind::InvalidInput.into());
         }
-        self.open_file = None;
-        self.blocks.remove(path);
-        self.directory_times.remove(path);
-        let removed = self.locate(path).and_then(|location| match fs::remove_file(&location.path) {
-            Err(error) if error.kind() == io::ErrorKind::IsADirectory => fs::remove_dir_all(&location.path),
+        self.forget(path);
+        let removed = self.locate(path).and_then(|location| match fs::remove_file(location.path()) {
+            Err(error) if error.kind() == io::ErrorKind::IsADirectory => {
+                self.open_directory.take();
+                fs::remove_dir_all(location.path())
+            }
             removed => removed,
         });
         match removed.as_ref().err().and_then(Errno::from_io_error) {
@@ -153,27 +180,39 @@ impl Replica {
         }
     }
 
-    fn create_file(&self, path: &[u8], file_type: &FileType) -> io::Result<()> {
+    fn forget(&mut self, path: &Bytes) {
+        self.open_file = None;
+        self.blocks.remove(path);
+        self.directory_times.remove(path);
+    }
+
+    /// Fails if the path exists, even as a symbolic link.
+    fn create_file(&mut self, path: &Bytes, file_type: &FileType) -> io::Result<()> {
+        self.forget(path);
         let location = self.locate(path)?;
+        let mode = Mode::from_raw_mode(0o600);
         match file_type.mode {
             _ if !file_type.same_as.is_empty() => {
-                fs::hard_link(&self.locate(&file_type.same_as)?.path, &location.path)
+                fs::hard_link(self.locate(&file_type.same_as)?.path(), location.path())
             }
-            libc::S_IFDIR => DirBuilder::new().mode(0o700).create(&location.path),
-            libc::S_IFLNK => symlink(OsStr::from_bytes(&file_type.target), &location.path),
+            libc::S_IFDIR => DirBuilder::new().mode(0o700).create(location.path()),
+            libc::S_IFLNK => symlink(OsStr::from_bytes(&file_type.target), location.path()),
             libc::S_IFREG => {
-                File::options().write(true).create_new(true).mode(0o600).open(&location.path).map(drop)
+                let flags = OFlags::RDWR | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+                let file = openat(&*location.parent, location.name, flags, mode)?;
+                self.open_file = Some((path.clone(), file.into()));
+                Ok(())
             }
-            mode => {
-                let kind = rustix::fs::FileType::from_raw_mode(mode);
-                Ok(mknodat(CWD, &location.path, kind, Mode::from_raw_mode(0o600), file_type.device)?)
+            kind => {
+                let kind = rustix::fs::FileType::from_raw_mode(kind);
+                Ok(mknodat(&*location.parent, location.name, kind, mode, file_type.device)?)
             }
         }
     }
 
     /// Creates a hard link to a file of the agent.
     pub(crate) fn link(&self, path: &[u8], file: &Path) -> io::Result<()> {
-        fs::hard_link(file, &self.locate(path)?.path)
+        fs::hard_link(file, self.locate(path)?.path())
     }
 
     /// Opens a regular file, and refuses other types: writing to a device or through a symbolic link would
@@ -182,7 +221,7 @@ impl Replica {
         let opened = match self.open_file.take().filter(|(open_path, _)| open_path == path) {
             Some(opened) => opened,
             None => {
-                let handle = FileHandle::open_local(&self.locate(path)?.path, /* follow */ false)?;
+                let handle = FileHandle::open_local(&self.locate(path)?.path(), /* follow */ false)?;
                 if !handle.metadata().is_file() {
                     return Err(io::Error::other("it is not a regular file"));
                 }
@@ -214,14 +253,27 @@ impl Replica {
     }
 
     fn set_attributes(&mut self, path: &Bytes, attributes: &FileAttributes) -> io::Result<()> {
+        let time = Timespec { tv_sec: attributes.seconds, tv_nsec: attributes.nanoseconds };
+        // Most files have just been written, and have no extended attributes.
+        if let Some((_, file)) = self.open_file.as_ref().filter(|(open_path, _)| open_path == path)
+            && attributes.extended.is_empty()
+            && attributes.binary_extended.is_empty()
+            // No name fits into one byte, so this fails if the file has inherited any.
+            && flistxattr(file, &mut [0_u8; 1]) == Ok(0)
+        {
+            fchown(file, Some(attributes.user), Some(attributes.group))?;
+            file.set_permissions(Permissions::from_mode(attributes.mode))?;
+            return Ok(futimens(file, &describe_time(time))?);
+        }
         let location = self.locate(path)?;
+        let located = location.path();
         // The owner is set first, because changing it clears set-user-ID bits and capabilities.
-        lchown(&location.path, Some(attributes.user), Some(attributes.group))?;
-        let handle = FileHandle::open_local(&location.path, /* follow */ false)?;
+        lchown(&located, Some(attributes.user), Some(attributes.group))?;
+        let handle = FileHandle::open_local(&located, /* follow */ false)?;
         // A new file may have inherited an access control list from its directory, so the present extended
         // attributes are removed first.
         for (name, _) in handle.read_stored_attributes()? {
-            xattr::remove(&location.path, name)?;
+            xattr::remove(&located, name)?;
         }
         if !handle.metadata().is_symlink() {
             // In a directory of the node, somebody may have replaced the file with a link meanwhile.
@@ -231,14 +283,13 @@ impl Replica {
         let binary_named =
             attributes.binary_extended.iter().map(|attribute| (&attribute.name[..], &attribute.value));
         for (name, value) in utf8_named.chain(binary_named) {
-            xattr::set(&location.path, OsStr::from_bytes(name), value)?;
+            xattr::set(&located, OsStr::from_bytes(name), value)?;
         }
-        let time = Timespec { tv_sec: attributes.seconds, tv_nsec: attributes.nanoseconds };
         if handle.metadata().is_dir() {
             self.directory_times.insert(path.clone(), time);
             return Ok(());
         }
-        set_time(&location.path, time)
+        set_time(&located, time)
     }
 }
 
@@ -249,29 +300,44 @@ impl UpdateSink for Replica {
             io::Error::other("the other node has sent an unknown change: upgrade this node")
         })?;
         self.apply(&path, update).map_err(|error| {
-            io::Error::other(format!(
-                "cannot write the copy of /{}: {error}",
-                String::from_utf8_lossy(&path).escape_debug()
-            ))
+            let path = String::from_utf8_lossy(&path);
+            io::Error::new(
+                error.kind(),
+                format!("cannot write the copy of /{}: {error}", path.escape_debug()),
+            )
         })
     }
 
     fn clone_data(&mut self, path: &Bytes, original: &File) -> io::Result<bool> {
-        clone_file(original, self.open(path)?)
+        if !self.may_clone {
+            return Ok(false);
+        }
+        let cloned = try_to_clone(original, self.open(path)?)?;
+        self.may_clone = !matches!(cloned, Err(Errno::OPNOTSUPP | Errno::XDEV | Errno::NOTTY));
+        Ok(cloned.is_ok())
     }
 }
 
 /// Makes `file` a reflink of `original`. If that is not possible, empties it and returns false.
 pub(crate) fn clone_file(original: &File, file: &File) -> io::Result<bool> {
-    file.set_len(0)?;
-    // If the first attempt fails, the files may differ in `chattr +C`, so the second one aligns that.
-    let is_cloned = ioctl_ficlone(file, original).is_ok()
-        || (copy_no_cow_flag(original, file).is_ok() && ioctl_ficlone(file, original).is_ok());
-    if !is_cloned {
+    Ok(try_to_clone(original, file)?.is_ok())
+}
+
+/// Like [`clone_file`], and returns the reason of a refusal.
+fn try_to_clone(original: &File, file: &File) -> io::Result<Result<(), Errno>> {
+    // After a truncation to 0, ext4 writes the file to the disk as soon as it is closed.
+    let empty = || if file.metadata()?.len() > 0 { file.set_len(0) } else { Ok(()) };
+    empty()?;
+    let cloned = match ioctl_ficlone(file, original) {
+        // The files may differ in `chattr +C`.
+        Err(Errno::INVAL) if copy_no_cow_flag(original, file).is_ok() => ioctl_ficlone(file, original),
+        cloned => cloned,
+    };
+    if cloned.is_err() {
         // A failed attempt may have cloned a part of the file.
-        file.set_len(0)?;
+        empty()?;
     }
-    Ok(is_cloned)
+    Ok(cloned)
 }
 
 /// Gives an empty file the setting of `chattr +C` that its original has. btrfs shares data only between files
@@ -282,8 +348,10 @@ fn copy_no_cow_flag(original: &File, copy: &File) -> Result<(), Errno> {
     ioctl_setflags(copy, flags)
 }
 
+fn describe_time(modified: Timespec) -> Timestamps {
+    Timestamps { last_access: Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT }, last_modification: modified }
+}
+
 fn set_time(path: &Path, time: Timespec) -> io::Result<()> {
-    let times =
-        Timestamps { last_access: Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT }, last_modification: time };
-    Ok(utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW)?)
+    Ok(utimensat(CWD, path, &describe_time(time), AtFlags::SYMLINK_NOFOLLOW)?)
 }

@@ -5,41 +5,44 @@
 //! without asking.
 //!
 //! To find changed blocks, a round has to read and hash a file. It skips a file whose `Version` (inode, size
-//! and ctime) is unchanged, but only if every write is certain to change the ctime (`will_show_changes`).
+//! and ctime) is unchanged, but only if every write is certain to change the ctime (`settling`).
 
+use std::cell::RefCell;
 use std::collections::{HashMap, HashSet};
 use std::fs::{File, Metadata};
 use std::io;
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
-use std::path::PathBuf;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::path::{Path, PathBuf};
 
 use prost::Message;
 use tokio_util::sync::CancellationToken;
 use tonic::codegen::Bytes;
-use wharf_image::rootfs::file_copy::FileHandle;
+use wharf_image::rootfs::file_copy::{FileHandle, visit_tree_except};
 use wharf_proto::v1::file_update::Update;
 use wharf_proto::v1::{FileAttributes, FileBlock, FileType, FileUpdate, NoArguments};
 
-use super::UpdateSink;
 use super::blocks::{BlockHashes, BlockReader, choose_block_size, hash_block};
-use super::description::{Description, TreeDigest, describe_tree};
+use super::description::{Description, IsKnown, TreeDigest, describe_selected};
+use super::settling::find_reliable_version;
+use super::{UpdateSink, Version};
 
-/// Minimum age of a file's ctime before the ctime is trusted to reveal further changes. The kernel sets it
-/// when a write begins, so a more recent write may still be in progress. The value is the kernel's timeout
-/// for disk requests.
-pub(crate) const QUIET_TIME: Duration = Duration::from_secs(30);
-/// Magic numbers of the file systems that also set the times for writes to mapped memory: ext4, XFS and
-/// btrfs.
-const FILE_SYSTEMS_WITH_EXACT_TIMES: [u32; 3] = [0xef53, 0x5846_5342, 0x9123_683e];
+/// Returns the disk space of the regular files in a directory, with one system call for each.
+pub(crate) fn measure_files(directory: &Path) -> io::Result<u64> {
+    let mut bytes = 0_u64;
+    let count = |file: &Metadata, _: &[u8]| {
+        // `st_blocks` counts units of 512 bytes.
+        bytes = bytes.saturating_add(file.len().min(file.blocks().saturating_mul(512)));
+        true
+    };
+    let root = FileHandle::open_local(directory, /* follow */ false)?;
+    visit_tree_except(root, count, |_, _| Ok(())).map_err(io::Error::other)?;
+    Ok(bytes)
+}
 
 /// Finds the changes of one directory.
 pub(crate) struct Scanner {
     root: PathBuf,
     block_size: u64,
-    /// `QUIET_TIME`, except in tests.
-    pub(super) quiet_time: Duration,
     cancelled: CancellationToken,
     /// Files of the copy, by path.
     entries: HashMap<Bytes, Entry>,
@@ -58,36 +61,17 @@ pub(crate) struct Round {
 struct Entry {
     file_type: FileType,
     attributes: Option<FileAttributes>,
+    size: u64,
     blocks: BlockHashes,
     /// Version of the original when it was read; `None` if the next round has to read it again in any case.
     version: Option<Version>,
-}
-
-/// Metadata that changes when a file is written or replaced. Unlike the mtime, programs cannot set the ctime.
-#[derive(Clone, Copy, PartialEq, Eq)]
-struct Version {
-    device: u64,
-    inode: u64,
-    size: u64,
-    ctime_seconds: i64,
-    ctime_nanoseconds: i64,
-}
-
-fn find_version(metadata: &Metadata) -> Version {
-    Version {
-        device: metadata.dev(),
-        inode: metadata.ino(),
-        size: metadata.len(),
-        ctime_seconds: metadata.ctime(),
-        ctime_nanoseconds: metadata.ctime_nsec(),
-    }
 }
 
 impl Scanner {
     /// Creates a scanner for a directory with about this number of bytes, and for an empty copy.
     pub(crate) fn new(root: PathBuf, bytes: u64, cancelled: CancellationToken) -> Self {
         let block_size = choose_block_size(bytes);
-        Scanner { root, block_size, quiet_time: QUIET_TIME, cancelled, entries: HashMap::new() }
+        Scanner { root, block_size, cancelled, entries: HashMap::new() }
     }
 
     /// Runs a round: sends the changes since the previous round. The last round also computes the digest.
@@ -95,25 +79,29 @@ impl Scanner {
     /// This function blocks. After an error, the scanner no longer knows the content of the copy, so both
     /// must be discarded.
     pub(crate) fn scan(&mut self, sink: &mut dyn UpdateSink, is_last: bool) -> io::Result<Round> {
-        let mut previous = std::mem::take(&mut self.entries);
-        let mut entries = HashMap::with_capacity(previous.len());
-        let mut round = ScanRound { scanner: self, sink, bytes: 0, new_linked_files: HashSet::new() };
-        let mut digest = TreeDigest::default();
-        describe_tree(&self.root, &mut |handle, file| {
-            let entry = round.update_file(handle, &file, previous.remove(&file.path))?;
-            if is_last {
-                digest.add(&file, &entry.blocks);
-            }
-            entries.insert(file.path, entry);
-            Ok(())
-        })?;
+        let previous = std::mem::take(&mut self.entries);
+        let round = RefCell::new(ScanRound {
+            scanner: self,
+            sink,
+            bytes: 0,
+            new_linked_files: HashSet::new(),
+            entries: HashMap::with_capacity(previous.len()),
+            previous,
+            digest: is_last.then(TreeDigest::default),
+        });
+        let mut add = |handle: &FileHandle, file: Description| round.borrow_mut().add(handle, file);
+        let is_known: IsKnown<'_> = &mut |metadata, path| round.borrow_mut().add_known(metadata, path);
+        // In a first round, the question would only cost time.
+        let is_known = if round.borrow().previous.is_empty() { None } else { Some(is_known) };
+        describe_selected(&self.root, is_known, &mut |_, _| Ok(true), &mut add)?;
+        let mut round = round.into_inner();
         // The walk has taken out every file that still exists, so the remaining ones were deleted.
-        for path in previous.keys() {
-            round.send(path, Update::Remove(NoArguments {}))?;
+        for path in std::mem::take(&mut round.previous).into_keys() {
+            round.send(&path, Update::Remove(NoArguments {}))?;
         }
-        let bytes = round.bytes;
+        let ScanRound { bytes, entries, digest, .. } = round;
         self.entries = entries;
-        Ok(Round { bytes, digest: if is_last { digest.finish() } else { Bytes::new() } })
+        Ok(Round { bytes, digest: digest.as_ref().map(TreeDigest::finish).unwrap_or_default() })
     }
 }
 
@@ -125,6 +113,11 @@ struct ScanRound<'a> {
     /// Files with several hard links that this round has created anew in the copy. Their other paths still
     /// link to the old file, so these links have to be created again.
     new_linked_files: HashSet<Bytes>,
+    /// Files of the copy that the walk has met, and those that it has not met yet.
+    entries: HashMap<Bytes, Entry>,
+    previous: HashMap<Bytes, Entry>,
+    /// Present in the last round.
+    digest: Option<TreeDigest>,
 }
 
 impl ScanRound<'_> {
@@ -132,6 +125,35 @@ impl ScanRound<'_> {
         let update = FileUpdate { path: path.clone(), update: Some(update) };
         self.bytes += update.encoded_len() as u64;
         self.sink.send(update)
+    }
+
+    /// Takes over a regular file of the previous round. Returns false if it may have changed.
+    fn add_known(&mut self, metadata: &Metadata, path: &[u8]) -> bool {
+        let is_known =
+            self.previous.get(path).is_some_and(|entry| entry.version == Some(Version::of(metadata)));
+        if is_known && let Some((path, entry)) = self.previous.remove_entry(path) {
+            if let Some(digest) = &mut self.digest {
+                let file = Description {
+                    path: path.clone(),
+                    file_type: entry.file_type.clone(),
+                    attributes: entry.attributes.clone().unwrap_or_default(),
+                    size: Some(metadata.len()),
+                };
+                digest.add(&file, &entry.blocks);
+            }
+            self.entries.insert(path, entry);
+        }
+        is_known
+    }
+
+    fn add(&mut self, handle: &FileHandle, file: Description) -> io::Result<()> {
+        let previous = self.previous.remove(&file.path);
+        let entry = self.update_file(handle, &file, previous)?;
+        if let Some(digest) = &mut self.digest {
+            digest.add(&file, &entry.blocks);
+        }
+        self.entries.insert(file.path, entry);
+        Ok(())
     }
 
     /// Sends what the copy lacks of one file: its creation, its content and its attributes. `previous` is the
@@ -153,12 +175,15 @@ impl ScanRound<'_> {
         };
         // Only regular files have a size, and only at the first of their hard links.
         if let Some(size) = *size
-            && entry.version != Some(find_version(handle.metadata()))
+            && entry.version != Some(Version::of(handle.metadata()))
         {
+            let sent_bytes = self.bytes;
             self.update_data(handle, path, size, &mut entry)?;
             // Writing to the copy changes its modification time and clears set-id bits, so the attributes are
             // sent again.
-            entry.attributes = None;
+            if self.bytes > sent_bytes {
+                entry.attributes = None;
+            }
         }
         // `same_as` marks a further hard link to an earlier file, whose attributes were sent with that file.
         if file_type.same_as.is_empty() && entry.attributes.as_ref() != Some(attributes) {
@@ -188,20 +213,22 @@ impl ScanRound<'_> {
         size: u64,
         entry: &mut Entry,
     ) -> io::Result<()> {
-        let Scanner { block_size, quiet_time, cancelled, .. } = self.scanner;
+        let Scanner { block_size, cancelled, .. } = self.scanner;
         let file = File::open(handle.path())?;
         let metadata = handle.metadata();
-        entry.version = will_show_changes(&file, metadata, *quiet_time).then(|| find_version(metadata));
+        entry.version = find_reliable_version(&file, metadata);
         // A clone replaces the whole content, so it is only tried if no blocks of the file have been sent.
-        let is_cloned = entry.blocks.is_empty() && self.sink.clone_data(path, &file)?;
-        self.send(path, Update::Size(size))?;
-        if is_cloned {
-            return Ok(());
+        if entry.blocks.is_empty() && size > 0 && self.sink.clone_data(path, &file)? {
+            return self.resize(path, size, entry);
         }
-        // Forgets the hashes of the blocks beyond the new end.
-        entry.blocks.split_off(&size);
+        // Without blocks, the copy may have the data of an earlier clone.
+        let kept_size = if entry.blocks.is_empty() { 0 } else { size };
+        if entry.size > kept_size {
+            self.resize(path, kept_size, entry)?;
+        }
         let reader = BlockReader { file: &file, size, block_size: *block_size, cancelled };
-        let offsets = reader.list_blocks()?;
+        let is_one_block = (1..=*block_size).contains(&size) && metadata.blocks() > 0;
+        let offsets = if is_one_block { vec![0] } else { reader.list_blocks()? };
         // Blocks that have data in the copy, but have become holes in the original.
         let holes: Vec<u64> =
             entry.blocks.keys().copied().filter(|offset| offsets.binary_search(offset).is_err()).collect();
@@ -216,32 +243,17 @@ impl ScanRound<'_> {
             // The block may have changed again, so the hash is computed from the data that is sent.
             let data = reader.read_block(offset)?;
             entry.blocks.insert(offset, hash_block(&data));
+            entry.size = entry.size.max(offset + data.len() as u64);
             self.send(path, Update::Block(FileBlock { offset, data: data.into(), hole: 0 }))?;
         }
-        Ok(())
+        // Blocks extend the copy, so this is needed only for a hole at the end.
+        if entry.size == size { Ok(()) } else { self.resize(path, size, entry) }
     }
-}
 
-/// Returns whether each write to a file from now on changes its version, so that later rounds need not read
-/// it.
-pub(crate) fn will_show_changes(file: &File, metadata: &Metadata, quiet_time: Duration) -> bool {
-    let changed = UNIX_EPOCH + Duration::new(metadata.ctime().unsigned_abs(), metadata.ctime_nsec() as u32);
-    let is_quiet = SystemTime::now().duration_since(changed).is_ok_and(|age| age >= quiet_time);
-    is_quiet && has_exact_times(file) && make_writes_visible(file)
-}
-
-/// Returns whether the file system of a file sets its times for all kinds of writes.
-pub(crate) fn has_exact_times(file: &File) -> bool {
-    // The width of the type differs between architectures; magic numbers have 32 bits.
-    rustix::fs::fstatfs(file)
-        .is_ok_and(|found| FILE_SYSTEMS_WITH_EXACT_TIMES.contains(&(found.f_type as u32)))
-}
-
-/// Writes the dirty pages of a file to disk, because a write to mapped memory sets the times only if its page
-/// is clean. Unlike `fsync`, this does not wait for the disk's cache, which would take long with many files.
-pub(super) fn make_writes_visible(file: &File) -> bool {
-    let flags =
-        libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WRITE | libc::SYNC_FILE_RANGE_WAIT_AFTER;
-    // SAFETY: The descriptor is open, and the call takes no pointers. The length 0 means the whole file.
-    unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, flags) == 0 }
+    fn resize(&mut self, path: &Bytes, size: u64, entry: &mut Entry) -> io::Result<()> {
+        // Forgets the hashes of the blocks beyond the new end.
+        entry.blocks.split_off(&size);
+        entry.size = size;
+        self.send(path, Update::Size(size))
+    }
 }

@@ -6,13 +6,13 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, chown, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use rustix::fs::{CWD, FallocateFlags, Mode, fallocate};
 use tokio_util::sync::CancellationToken;
 use wharf_proto::v1::file_update::Update;
 use wharf_proto::v1::{FileAttributes, FileBlock, FileType, FileUpdate, NoArguments};
 
+use super::settling::TICK;
 use super::{Replica, Scanner, UpdateSink};
 
 /// Copy on another node, which cannot share data with the original.
@@ -115,6 +115,10 @@ fn a_copy_follows_random_changes() {
         let mut mirror = Mirror::new();
         let mut random = fastrand::Rng::with_seed(seed);
         for _ in 0..6 {
+            // Some rounds may trust the versions of the files.
+            if seed % 5 == 0 {
+                std::thread::sleep(TICK);
+            }
             mirror.run_round();
             for _ in 0..random.u8(..25) {
                 let _ = change_randomly(&mirror.original, &mut random);
@@ -163,9 +167,29 @@ fn only_changed_blocks_are_sent_and_holes_stay() {
 }
 
 #[test]
+fn a_round_sends_nothing_for_unchanged_files_and_finds_a_write_that_keeps_the_time() {
+    let mut mirror = Mirror::new();
+    fs::create_dir(mirror.original.join("d")).unwrap();
+    let paths = ["d/closed", "d/open", "empty"].map(|name| mirror.original.join(name));
+    for (path, text) in paths.iter().zip(["old", "old", ""]) {
+        fs::write(path, text).unwrap();
+    }
+    let _writer = File::options().write(true).open(&paths[1]).unwrap();
+    std::thread::sleep(TICK * 2);
+    mirror.run_round();
+    assert_eq!(mirror.run_round(), 0);
+    for path in &paths[..2] {
+        let file = File::options().write(true).open(path).unwrap();
+        let modified = file.metadata().unwrap().modified().unwrap();
+        file.write_all_at(b"new", 0).unwrap();
+        file.set_modified(modified).unwrap();
+    }
+    mirror.finish("same size and time", |copy| assert_eq!(fs::read(copy.join("d/closed")).unwrap(), b"new"));
+}
+
+#[test]
 fn a_write_to_mapped_memory_is_found_in_a_file_with_old_times() {
     let mut mirror = Mirror::new();
-    mirror.scanner.quiet_time = Duration::ZERO;
     let path = mirror.original.join("mapped");
     fs::write(&path, [0; 4096]).unwrap();
     let file = File::options().read(true).write(true).open(path).unwrap();
@@ -177,9 +201,9 @@ fn a_write_to_mapped_memory_is_found_in_a_file_with_old_times() {
     // SAFETY: The page is mapped, and is never unmapped.
     let write = |value: u8| unsafe { page.cast::<u8>().write_volatile(value) };
     write(1);
+    file.set_modified(std::time::UNIX_EPOCH).unwrap();
+    std::thread::sleep(TICK * 2);
     mirror.run_round();
-    // This replaces the quiet time. The clock of file systems ticks more often.
-    std::thread::sleep(Duration::from_millis(20));
     write(2);
     mirror.finish("mapped file", |copy| assert_eq!(fs::read(copy.join("mapped")).unwrap()[0], 2));
 }
@@ -196,7 +220,7 @@ fn a_copy_that_has_missed_a_change_is_rejected() {
         }
     }
 
-    // The updates are the attributes of the directory, and the creation, size, block and attributes of the
+    // The updates are the attributes of the directory, and the creation, block, size and attributes of the
     // file.
     for lost in 1..=5 {
         let mut mirror = Mirror::new();
@@ -221,6 +245,10 @@ fn no_update_changes_anything_outside_of_the_copy() {
         Update::Create(FileType { mode: libc::S_IFLNK, target: target.into(), ..FileType::default() })
     };
     let block = || Update::Block(FileBlock { offset: 0, data: "lost".into(), hole: 0 });
+    // The link replaces a directory that the copy has just used.
+    let create = |mode| Update::Create(FileType { mode, ..FileType::default() });
+    send("directory", create(libc::S_IFDIR)).unwrap();
+    send("directory/file", create(libc::S_IFREG)).unwrap();
     send("directory", link("../original")).unwrap();
     send("link", link("../original/file")).unwrap();
     for path in ["../original/file", outside.to_str().unwrap(), "directory/file", "link", "..", ""] {

@@ -3,9 +3,8 @@
 use std::collections::HashMap;
 use std::fs::{File, Metadata};
 use std::io;
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, MetadataExt};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::path::PathBuf;
 
 use rustix::fs::{FallocateFlags, fallocate};
 use tokio_util::sync::CancellationToken;
@@ -17,14 +16,12 @@ use super::store::{HASHES_FILE, Pool, Store};
 use crate::volumes::mirror::Version;
 use crate::volumes::mirror::blocks::{BlockHashes, BlockReader, hash_block};
 use crate::volumes::mirror::replica::clone_file;
-use crate::volumes::mirror::scanner::{QUIET_TIME, has_exact_times, will_show_changes};
+pub(super) use crate::volumes::mirror::settling::{
+    TICK, find_reliable_version, has_changed_within, is_idle, is_recent, is_settled,
+};
 
 /// Size of the blocks of a hash. Stored hashes depend on it.
 pub(super) const BLOCK_SIZE: u64 = 64 << 10;
-/// Longest time for which the kernel gives all changes the same ctime.
-pub(super) const TICK: Duration = Duration::from_millis(20);
-/// Command of `fcntl`, which the crate `libc` lacks.
-const F_SETSIG: libc::c_int = 10;
 
 /// Returns the disk space of a file.
 pub(super) fn count_bytes(metadata: &Metadata) -> u64 {
@@ -35,47 +32,6 @@ pub(super) fn count_bytes(metadata: &Metadata) -> u64 {
 /// Returns the content of a file of which nothing is kept or known yet.
 pub(super) fn describe_content(metadata: &Metadata) -> Content {
     Content { size: metadata.len(), bytes: count_bytes(metadata), ..Content::default() }
-}
-
-/// Returns whether no process has a file open for writing, or mapped. Returns false if that is unknown: an
-/// agent without root can ask only for its own files.
-pub(super) fn is_idle(file: &File) -> bool {
-    let fd = file.as_raw_fd();
-    // The kernel grants a read lease only for such a file. A program that opens the file before the lease
-    // ends causes a signal, so one is chosen that is ignored.
-    // SAFETY: The descriptor is open, and the calls take no pointers.
-    unsafe {
-        libc::fcntl(fd, F_SETSIG, libc::SIGURG) == 0
-            && libc::fcntl(fd, libc::F_SETLEASE, libc::F_RDLCK) == 0
-            && libc::fcntl(fd, libc::F_SETLEASE, libc::F_UNLCK) == 0
-    }
-}
-
-fn is_within(nanoseconds: i64, span: Duration) -> bool {
-    let time = UNIX_EPOCH + Duration::from_nanos(nanoseconds.max(0).unsigned_abs());
-    !SystemTime::now().duration_since(time).is_ok_and(|age| age >= span)
-}
-
-pub(super) fn has_changed_within(metadata: &Metadata, span: Duration) -> bool {
-    is_within(Version::of(metadata).changed, span)
-}
-
-/// Returns whether a file was written lately. A write sets both times, unlike a new link or owner.
-pub(super) fn is_recent(metadata: &Metadata) -> bool {
-    has_changed_within(metadata, QUIET_TIME) && is_within(Version::of(metadata).modified, QUIET_TIME)
-}
-
-/// Returns whether no write to a file is in progress, and the next one changes its version.
-pub(super) fn is_settled(file: &File, metadata: &Metadata) -> bool {
-    // ext4 with small inodes stores only whole seconds.
-    let tick = if metadata.ctime_nsec() == 0 { Duration::from_secs(2) } else { TICK };
-    !has_changed_within(metadata, tick)
-        && (is_idle(file) || (!is_recent(metadata) && will_show_changes(file, metadata, tick)))
-}
-
-/// Returns the version of a file, if any later write is certain to change it.
-pub(super) fn find_reliable_version(file: &File, metadata: &Metadata) -> Option<Version> {
-    (has_exact_times(file) && is_settled(file, metadata)).then(|| Version::of(metadata))
 }
 
 pub(super) fn read_blocks<'a>(
@@ -177,6 +133,8 @@ pub(super) fn update_copy(
 /// What the points of a store know about the versions of files.
 #[derive(Default)]
 pub(super) struct Known {
+    /// Manifests that are read with the first question, because most files are recognized without one.
+    unread: Vec<PathBuf>,
     hashes: HashMap<Version, Bytes>,
     /// Hashes that this value has computed or used.
     recent: HashMap<Version, Bytes>,
@@ -184,19 +142,23 @@ pub(super) struct Known {
 
 impl Known {
     pub(super) fn load(store: &Store) -> io::Result<Self> {
-        let mut known = Known::default();
-        for path in store.list_manifests()?.into_iter().chain([store.directory.join(HASHES_FILE)]) {
+        let mut unread = store.list_manifests()?;
+        unread.push(store.directory.join(HASHES_FILE));
+        Ok(Known { unread, ..Known::default() })
+    }
+
+    fn read_manifests(&mut self) {
+        for path in std::mem::take(&mut self.unread) {
             // What cannot be read is computed again.
             let Ok(manifest) = Manifest::read(&path) else { continue };
             for content in manifest.contents() {
                 let Some(version) = content.original else { continue };
                 if !content.hash.is_empty() {
                     // The copy of the hash lets the memory of the manifest go.
-                    known.hashes.insert(version, Bytes::copy_from_slice(&content.hash));
+                    self.hashes.insert(version, Bytes::copy_from_slice(&content.hash));
                 }
             }
         }
-        Ok(known)
     }
 
     /// Stores the recent hashes for the next step of a return, which runs during the outage.
@@ -209,7 +171,8 @@ impl Known {
             .write(&store.directory.join(HASHES_FILE))
     }
 
-    pub(super) fn find_hash(&self, version: Version) -> Option<&Bytes> {
+    pub(super) fn find_hash(&mut self, version: Version) -> Option<&Bytes> {
+        self.read_manifests();
         self.hashes.get(&version)
     }
 
@@ -217,9 +180,9 @@ impl Known {
     pub(super) fn hash(&mut self, handle: &FileHandle, cancelled: &CancellationToken) -> io::Result<Bytes> {
         let metadata = handle.metadata();
         let version = Version::of(metadata);
-        if let Some(hash) = self.hashes.get(&version) {
+        if let Some(hash) = self.find_hash(version).cloned() {
             self.recent.insert(version, hash.clone());
-            return Ok(hash.clone());
+            return Ok(hash);
         }
         let file = File::open(handle.path())?;
         let reliable = find_reliable_version(&file, metadata);

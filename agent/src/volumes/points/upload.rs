@@ -28,7 +28,7 @@ use super::manifest::Entry;
 use super::space::measure_room;
 use super::{Draft, Live, PointError, Receipt, Store};
 use crate::volumes::mirror::Version;
-use crate::volumes::mirror::scanner::has_exact_times;
+use crate::volumes::mirror::settling::has_exact_times;
 use stage::Stage;
 use view::View;
 

@@ -13,7 +13,7 @@ use super::precedes;
 use crate::volumes::mirror::Version;
 use crate::volumes::mirror::blocks::BlockHashes;
 use crate::volumes::mirror::replica::clone_file;
-use crate::volumes::mirror::scanner::has_exact_times;
+use crate::volumes::mirror::settling::has_exact_times;
 use crate::volumes::points::content::{
     Known, TICK, describe_content, has_changed_within, hash_file, is_settled, read_blocks, update_copy,
 };

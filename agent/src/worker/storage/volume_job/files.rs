@@ -26,7 +26,6 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use wharf_cluster::backup::STATE_FILE;
 use wharf_cluster::model::DataId;
-use wharf_image::rootfs::file_copy::{FileHandle, measure_tree};
 use wharf_proto::v1::stream_data::Data;
 use wharf_proto::v1::{AcceptMove, FileUpdate, FileUpdates, StreamData, VolumeReply};
 
@@ -36,7 +35,7 @@ use super::stand_in::StandInMount;
 use crate::spec::volume_data_dir;
 use crate::volumes::directory::record_upload;
 use crate::volumes::mirror::extras::Extras;
-use crate::volumes::mirror::{Replica, Round, Scanner, UpdateSink};
+use crate::volumes::mirror::{Replica, Round, Scanner, UpdateSink, measure_files};
 use crate::volumes::points::{Draft, Receipt, Upload};
 use crate::volumes::progress::Progress;
 use crate::volumes::quota;
@@ -197,9 +196,7 @@ impl JobFiles {
 
     /// Starts to scan a directory, and returns its size.
     fn start_scanner(&mut self, directory: PathBuf) -> io::Result<u64> {
-        let bytes = measure_tree(FileHandle::open_local(&directory, /* follow */ false)?)
-            .map_err(io::Error::other)?
-            .bytes;
+        let bytes = measure_files(&directory)?;
         self.progress.expect_bytes(bytes);
         self.scanner = Some(Scanner::new(directory, bytes, self.cancelled.clone()));
         Ok(bytes)
