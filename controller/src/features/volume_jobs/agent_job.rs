@@ -31,8 +31,6 @@ pub(super) struct AgentJob {
     node: String,
     /// False for agents that are silent until the end of each step.
     reports_progress: bool,
-    /// False for agents that lose the data of a restore with their stream.
-    pub(super) keeps_restores: bool,
     /// True if the open repository is on the disk that has the volume.
     pub(super) shares_disk: bool,
     /// False for agents that send only the text of an error.
@@ -113,12 +111,6 @@ impl AgentJob {
             is_stand_in: known.is_some_and(|known| known.backups.is_stand_in),
         });
         let job = Self::open_job(sessions, id, node, what).await?;
-        // An older agent would take an unmounted directory for an empty volume.
-        if let Some(path) = path
-            && !job.keeps_restores
-        {
-            return Err(OpenError::Refused(format!("node {node} cannot copy {path}: upgrade the node")));
-        }
         Ok(AgentJob { shown_in: Some((running.clone(), volume.to_owned())), ..job })
     }
 
@@ -135,7 +127,6 @@ impl AgentJob {
                 stream,
                 node: node.to_owned(),
                 reports_progress: reply.reports_progress,
-                keeps_restores: reply.keeps_restores,
                 names_failures: reply.names_failures,
                 shares_disk: false,
                 shown_in: None,

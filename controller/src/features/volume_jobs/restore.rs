@@ -1,11 +1,11 @@
 //! Replaces the data of volumes by a snapshot or a backup.
 //!
-//! 1. The agents load the data next to each volume, while the services still run.
+//! 1. The agents load the data as a point, while the services still run.
 //! 2. The job holds the volumes, which stops their tasks. Up to here, a failure or a cancellation changes
 //!    nothing.
-//! 3. The agents store the loaded data, and the state records the restore. From here on, the hold stays until
-//!    this job or a later one (`unfinished`) has finished or undone the restore. The agents swap the data.
-//!    The previous data becomes the snapshot `before-restore-TIME`. If one swap fails, all are undone.
+//! 3. The agents store that point, and the state records the restore. From here on, the hold stays until this
+//!    job or a later one (`unfinished`) has finished or undone the restore. The agents return to the point.
+//!    The previous data becomes the snapshot `before-restore-TIME`. If one return fails, all are undone.
 //! 4. The job records the new data in the state, and waits until standbys (the copies on other nodes, for
 //!    failover) have received it.
 //!
@@ -13,7 +13,10 @@
 //! state.
 
 use std::{
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
     time::{Duration, UNIX_EPOCH},
 };
 
@@ -85,23 +88,30 @@ pub(super) async fn restore(job: &Job, volumes: &[JobVolume], origin: Origin<'_>
     let selected =
         Box::pin(inner_volumes::select(job, volumes, origin)).await.context("nothing was restored")?;
     let volumes = selected.as_slice();
-    // Wait for the next second. The snapshot's name contains the time in seconds, and the previous restore
-    // may have used the current second.
-    tokio::time::sleep(Duration::from_millis(1001 - job.core.proposer.now().0 % 1000)).await;
-    let snapshot =
-        format!("before-restore-{}", format_time(job.core.proposer.now().0).replace(['-', ':'], ""));
+    let snapshot = name_previous_data(job).await;
     let mut prepared = prepare(job, volumes, origin, &snapshot).await.context("nothing was restored")?;
     let is_backup = matches!(origin, Origin::Backup(_));
-    if can_be_continued(job, &prepared.agents) {
+    if can_be_continued(job) {
         record_restore(job, &mut prepared, &snapshot, is_backup).await?;
     }
     finish(job, volumes, prepared, &snapshot, is_backup).await
 }
 
-/// Returns whether a later job could finish a restore with these agents.
-fn can_be_continued(job: &Job, agents: &[OpenVolume<'_>]) -> bool {
+/// Returns the name of the snapshot with the previous data. It identifies the restore by its second.
+async fn name_previous_data(job: &Job) -> String {
+    static USED_SECOND: AtomicU64 = AtomicU64::new(0);
+    loop {
+        let now = job.core.proposer.now().0;
+        if USED_SECOND.swap(now / 1000, Ordering::Relaxed) != now / 1000 {
+            return format!("before-restore-{}", format_time(now).replace(['-', ':'], ""));
+        }
+        tokio::time::sleep(Duration::from_millis(1001 - now % 1000)).await;
+    }
+}
+
+/// Returns whether a later job could finish a restore.
+fn can_be_continued(job: &Job) -> bool {
     job.core.published.state().level() >= Level::UNFINISHED_VOLUME_JOBS
-        && agents.iter().all(|open| open.agent.keeps_restores)
 }
 
 /// Returns how often the cluster's state was restored from a backup.
@@ -274,10 +284,7 @@ async fn swap_data(job: &Job, agents: &mut [OpenVolume<'_>], snapshot: &str) -> 
                 return Err(reason);
             }
             let failure = format!("cannot replace the data of {}: {reason:#}", agents[index].volume.name);
-            // An older agent can only undo a swap that has succeeded.
-            let undone =
-                agents.iter().enumerate().filter(|(other, open)| *other < index || open.agent.keeps_restores);
-            let volumes: Vec<&JobVolume> = undone.map(|(_, open)| open.volume).collect();
+            let volumes: Vec<&JobVolume> = agents.iter().map(|open| open.volume).collect();
             bail!(failure + &undo(job, &volumes, index, snapshot).await);
         }
     }
@@ -292,11 +299,8 @@ fn check_node_paths(job: &Job, agents: &[OpenVolume<'_>]) -> Result<()> {
     for OpenVolume { volume, .. } in agents {
         let Some(known) = state.volume(&volume.name) else { continue };
         let Some(path) = known.spec.find_node_path() else { continue };
-        if !can_be_continued(job, agents) {
-            bail!(
-                "volume {} cannot be restored with volumes of older agents: upgrade their nodes",
-                volume.name
-            );
+        if !can_be_continued(job) {
+            bail!("volume {} cannot be restored at this feature level: upgrade all controllers", volume.name);
         }
         if has_other_writer(&state, known, volume.node, &restored) {
             if known.backups.is_stand_in {
