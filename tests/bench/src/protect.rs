@@ -1,5 +1,7 @@
 //! Costs of backups and restore points, for a small database beside many files that do not change.
 
+mod copies;
+
 use crate::report::{Report, Spread, report_times};
 use anyhow::{Context, Result, ensure};
 use clap::Args;
@@ -26,8 +28,8 @@ pub struct ProtectArgs {
     #[arg(long, value_delimiter = ',', default_value = "1,10", value_parser = clap::value_parser!(u64).range(1..=100))]
     sizes: Vec<u64>,
 
-    /// Measure only the backups, or only the restore points
-    #[arg(long, value_parser = ["backups", "points"])]
+    /// Measure only the backups, the restore points, or the copies: snapshots, restores and moves
+    #[arg(long, value_parser = ["backups", "points", "copies"])]
     only: Option<String>,
 }
 
@@ -47,8 +49,9 @@ const TIMEOUT_SECONDS: u64 = 120;
 struct Disk(PathBuf);
 
 impl Disk {
-    fn mount(cluster: &Cluster, bytes: u64) -> Result<Self> {
-        let (file, directory) = (cluster.path("volumes.img"), cluster.path("a1/volumes"));
+    fn mount(cluster: &Cluster, node: &str, bytes: u64) -> Result<Self> {
+        let (file, directory) =
+            (cluster.path(&format!("{node}.img")), cluster.path(&format!("{node}/volumes")));
         File::create_new(&file)?.set_len(bytes)?;
         fs::create_dir_all(&directory)?;
         run(Command::new("mkfs.ext4").args(["-q", "-m", "0", &file]))?;
@@ -87,7 +90,7 @@ impl Wiki {
     fn start(gigabytes: u64, rounds: u64) -> Result<Self> {
         let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::with_real_disk() });
         // As on a real server, there is no room for a copy of 10 GB.
-        let disk = Disk::mount(&cluster, (gigabytes * 1100 + 2500 + rounds * 400) * MB)?;
+        let disk = Disk::mount(&cluster, "a1", (gigabytes * 1100 + 2500 + rounds * 400) * MB)?;
         let [tables, uploads] = ["tables", "uploads"].map(|name| disk.0.join(format!("wiki_{name}/_data")));
         let wiki = Wiki { database_image: import_busybox(&cluster, "1"), disk, cluster, tables, uploads };
         wiki.cluster.apply(&wiki.create_stack(&import_hello(&wiki.cluster, "1")));
@@ -201,13 +204,20 @@ volumes:
 
 /// Runs the benchmark and prints the results.
 pub fn measure(args: &ProtectArgs, report: &mut Report) -> Result<()> {
+    let is_wanted = |part: &str| args.only.as_deref().is_none_or(|only| only == part);
+    if is_wanted("copies") {
+        copies::measure(args.rounds, report)?;
+    }
+    if !is_wanted("backups") && !is_wanted("points") {
+        return Ok(());
+    }
     for &gigabytes in &args.sizes {
         let wiki = Wiki::start(gigabytes, args.rounds)?;
         let case = format!("{gigabytes} GB");
-        if args.only.as_deref() != Some("points") {
+        if is_wanted("backups") {
             measure_backups(&wiki, args.rounds, &case, report)?;
         }
-        if args.only.as_deref() != Some("backups") {
+        if is_wanted("points") {
             measure_points(&wiki, args.rounds, &case, report)?;
         }
     }
