@@ -357,6 +357,9 @@ impl Worker {
         // first marked as removed, so that the next call deletes them.
         storage::named_volumes::mark_incomplete_removed(&worker.components.node_config.volumes_dir);
         worker.delete_removed_volumes();
+        if let Err(error) = crate::volumes::points::Loaded::remove_abandoned(worker.volumes_dir()) {
+            tracing::warn!(%error, "cannot remove the data of an interrupted restore");
+        }
         tokio::spawn(worker.clone().expire_points());
         // It may also have left containers paused, for the copy of a volume or for a live migration.
         worker.resume_after_interrupted_copies().await;

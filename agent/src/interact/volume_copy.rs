@@ -33,6 +33,7 @@ pub(super) async fn copy(
     };
     // A volume that gets or loses a standby has its data moved on the node. The claim delays that.
     let _claim = worker.standbys().begin_job(&volume.name).await.map_err(refuse)?;
+    let began = std::time::SystemTime::now();
     let creates = matches!(direction, Direction::CopyIn(_));
     let (directory, _temporary) = if let Direction::CopySaved(request) = &direction {
         let (directory, temporary) =
@@ -50,7 +51,7 @@ pub(super) async fn copy(
         }
         Direction::CopyIn(request) => {
             let ended = receive_archive(&place, root, request, owner, client).await?;
-            worker.check_volume_root(&volume, &directory).await.map_err(refuse)?;
+            worker.check_volume_root(&volume, &directory, began).await.map_err(refuse)?;
             Ok(ended)
         }
     }

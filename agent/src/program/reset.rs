@@ -78,6 +78,13 @@ pub(crate) async fn reset(
     if !delete_volumes {
         // The lock of the data directory is still held, so no agent starts meanwhile.
         standby::unpack_stores(&volumes)?;
+        for name in Snapshots::list_volumes(&volumes)? {
+            Snapshots::of(&volumes, &name).unpack().with_context(|| {
+                format!(
+                    "cannot turn the snapshots of volume {name} into directories, so they stay as they are"
+                )
+            })?;
+        }
     }
     drop(local);
     release_namespaces(namespaces).await?;

@@ -8,6 +8,8 @@
 //! * `draft`: takes a point in rounds; `space`: what that needs and leaves
 //! * `upload`: shows a draft to restic; `receipt`: says which files that backup has
 //! * `comparison`: finds what a return has to change; `returning`: its steps; `rewrite`: writes the files
+//! * `snapshots`: points that users see; `loading`, `restoring`: the return to a snapshot or a backup; `roles`:
+//!   the names of such points
 //! * `expiry`: gives up old points, and old snapshots of restores; `completion`: converts those of level 9
 
 mod comparison;
@@ -17,10 +19,14 @@ mod copies;
 mod draft;
 pub(crate) mod expiry;
 mod live;
+mod loading;
 mod manifest;
 mod receipt;
+mod restoring;
 mod returning;
 mod rewrite;
+mod roles;
+mod snapshots;
 mod space;
 mod store;
 #[cfg(test)]
@@ -33,8 +39,10 @@ use wharf_proto::v1::StepFailure;
 
 pub(crate) use completion::complete_points;
 pub(crate) use draft::{Draft, Keeping};
-pub(crate) use live::Live;
+pub(crate) use live::{Live, WHOLE_VOLUME};
+pub(crate) use loading::{Loaded, describe_wrong_layout};
 pub(crate) use receipt::Receipt;
+pub(crate) use restoring::Restore;
 pub(crate) use returning::{Lack, Return};
 pub(crate) use space::estimate;
 pub(crate) use store::Store;

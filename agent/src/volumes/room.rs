@@ -145,3 +145,20 @@ pub(crate) fn check_free_space(directory: &Path, bytes: u64) -> io::Result<()> {
         free >> 20
     )))
 }
+
+/// After a failure: fails if the disk of `directory` has no room for the `bytes` that were still to be written.
+pub(crate) fn check_not_filled(directory: &Path, bytes: u64) -> io::Result<()> {
+    /// Some file systems refuse writes before their last block is taken.
+    const SLACK: u64 = 4 << 20;
+    let (free, reserve) = measure_disk(directory)?;
+    let disk = statvfs(directory)?;
+    let lack = if free < bytes.saturating_add(SLACK) {
+        let missing = bytes.saturating_add(reserve.max(SLACK)).saturating_sub(free);
+        format!("{} MiB of disk space are missing: free that much", missing.div_ceil(1 << 20))
+    } else if disk.f_files > 0 && disk.f_favail == 0 {
+        "it has no inodes left: delete some files".to_owned()
+    } else {
+        return Ok(());
+    };
+    Err(io::Error::new(io::ErrorKind::StorageFull, format!("the disk has filled, and {lack}, and try again")))
+}

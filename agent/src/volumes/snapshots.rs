@@ -1,38 +1,89 @@
-//! Snapshots of a volume on its node. The volume's files are in `VOLUME/_data`, and a snapshot's files are in
-//! `VOLUME/snapshots/NAME/_data`. For a former copy in the store of a standby, that is a symbolic link.
+//! Snapshots of a volume on its node. Those that users and restores make are points (`points/snapshots.rs`).
+//!
+//! Others are directories, with their files in `VOLUME/snapshots/NAME/_data`: the former copies of standbys, the
+//! snapshots of feature level 9 and earlier, and all snapshots after a reset of the node. For a former copy in the
+//! store of a standby, `_data` is a symbolic link.
 
-use std::fs::{self, File};
+use std::collections::BTreeSet;
+use std::fs::{self, DirBuilder, File};
 use std::io;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 use wharf_cluster::ids::Timestamp;
+use wharf_cluster::model::DataId;
 use wharf_files::if_exists;
 use wharf_proto::convert::check_snapshot_name;
 use wharf_proto::v1::SavedCopy;
 
+use super::points::Store;
+use super::removed::move_to_removed;
 use crate::tasks::task::to_timestamp;
 
 /// Directory of the snapshots in the directory of their volume. This name is stored on the disks of nodes.
 pub(crate) const SNAPSHOTS_DIR: &str = "snapshots";
-/// File beside it that names the latest restore, its phase and its snapshot. This name is stored, too.
+/// File beside it with the phase of a restore of feature level 9 or earlier. This name is stored, too.
 pub(crate) const RESTORE_FILE: &str = "restore";
 /// File beside the `_data` of a snapshot that expires. This name is stored, too.
 const EXPIRING_FILE: &str = "expires";
 
 /// Snapshots of one volume. All methods block.
 pub(crate) struct Snapshots {
+    volumes: PathBuf,
     volume: String,
     directory: PathBuf,
 }
 
 impl Snapshots {
     pub(crate) fn of(volumes: &Path, volume: &str) -> Self {
-        Snapshots { volume: volume.to_owned(), directory: volumes.join(volume).join(SNAPSHOTS_DIR) }
+        let directory = volumes.join(volume).join(SNAPSHOTS_DIR);
+        Snapshots { volumes: volumes.to_owned(), volume: volume.to_owned(), directory }
+    }
+
+    /// Returns the volumes that have a directory or points on the node.
+    pub(crate) fn list_volumes(volumes: &Path) -> io::Result<BTreeSet<String>> {
+        let mut names = BTreeSet::from_iter(Store::list_keys(volumes)?);
+        for entry in if_exists(fs::read_dir(volumes))?.into_iter().flatten() {
+            let entry = entry?;
+            if !entry.file_type().is_ok_and(|kind| kind.is_file()) {
+                names.extend(entry.file_name().into_string().ok());
+            }
+        }
+        // The names of the agent's own directories begin with other signs.
+        names.retain(|name| name.starts_with(|c: char| c.is_ascii_alphanumeric()));
+        Ok(names)
+    }
+
+    pub(crate) fn points(&self) -> Store {
+        Store::of(&self.volumes, &DataId::Volume(self.volume.as_str().into()))
     }
 
     /// Returns the snapshots, the oldest first.
     pub(crate) fn list(&self) -> io::Result<Vec<SavedCopy>> {
+        self.list_selected(/* only_expiring */ false)
+    }
+
+    /// Returns the snapshots that restores have left, the oldest first.
+    pub(crate) fn list_expiring(&self) -> io::Result<Vec<SavedCopy>> {
+        self.list_selected(/* only_expiring */ true)
+    }
+
+    fn list_selected(&self, only_expiring: bool) -> io::Result<Vec<SavedCopy>> {
+        let mut all = self.list_directories()?;
+        all.retain(|snapshot| !only_expiring || self.find_expiring(&snapshot.id).is_some());
+        let points = self.points().list_snapshots()?.into_iter();
+        all.extend(points.filter(|point| point.expires || !only_expiring).map(|point| SavedCopy {
+            volume: self.volume.clone(),
+            id: point.name,
+            created: point.created,
+            ..SavedCopy::default()
+        }));
+        all.sort_by_key(|snapshot| snapshot.created);
+        Ok(all)
+    }
+
+    fn list_directories(&self) -> io::Result<Vec<SavedCopy>> {
         let Some(entries) = if_exists(fs::read_dir(&self.directory))? else { return Ok(Vec::new()) };
         let describe = |entry: io::Result<fs::DirEntry>| {
             let entry = entry?;
@@ -45,12 +96,54 @@ impl Snapshots {
                 ..SavedCopy::default()
             })
         };
-        let mut snapshots = entries.map(describe).collect::<io::Result<Vec<_>>>()?;
-        snapshots.sort_by_key(|snapshot| snapshot.created);
-        Ok(snapshots)
+        entries.map(describe).collect()
     }
 
-    /// Returns the directory of an existing snapshot.
+    /// Fails if a snapshot has this name.
+    pub(crate) fn check_is_free(&self, name: &str) -> io::Result<()> {
+        if self.points().find_snapshot(name)?.is_some() || self.find(name).is_ok() {
+            return Err(io::Error::other(format!("there is already a snapshot {name}")));
+        }
+        Ok(())
+    }
+
+    /// Removes an existing snapshot. `delete_removed_data` deletes the files of a directory.
+    pub(crate) fn remove(&self, name: &str) -> io::Result<()> {
+        if self.points().remove_snapshot(name)? {
+            return Ok(());
+        }
+        move_to_removed(&self.volumes, &self.find(name)?)
+    }
+
+    /// Turns the points among the snapshots into directories, which can be read without Wharf. No agent may run.
+    pub(crate) fn unpack(&self) -> io::Result<()> {
+        let store = self.points();
+        if let Some(mark) = store.find_unfinished_return() {
+            return Err(io::Error::other(format!(
+                "it has only a part of its restored files; let the agent finish that, or accept them by deleting {}",
+                mark.display()
+            )));
+        }
+        for snapshot in store.list_snapshots()? {
+            let Some(point) = store.find_snapshot(&snapshot.name)? else { continue };
+            // An interrupted attempt may have left the directory.
+            if self.find(&snapshot.name).is_err() {
+                let copy = tempfile::Builder::new().prefix(".unpacking-").tempdir_in(&self.volumes)?;
+                store.export(&point, Path::new(""), &copy.path().join("_data"))?;
+                DirBuilder::new().recursive(true).mode(0o700).create(&self.directory)?;
+                rustix::fs::syncfs(File::open(copy.path())?)?;
+                self.add(&snapshot.name, copy.path())?;
+            }
+            if snapshot.expires {
+                self.mark_expiring(&snapshot.name)?;
+            }
+            self.set_time(&snapshot.name, Some(Timestamp(snapshot.created)))?;
+            store.remove_snapshot(&snapshot.name)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the directory of a snapshot. Fails if it does not exist, or is a point.
     pub(crate) fn find(&self, name: &str) -> io::Result<PathBuf> {
         let path = self.build_path(name)?;
         if path.is_dir() {

@@ -68,7 +68,7 @@ use wharf_cluster::ids::{NodeId, TaskId};
 use crate::images::NodeNeighbours;
 use crate::volumes::quota::QuotaError;
 pub(crate) use departure::Departure;
-pub(crate) use placement::{Replacement, find_unit, has_lost_store, save_content};
+pub(crate) use placement::{exchange, find_unit, has_lost_store, save_content};
 pub(crate) use store::is_supported;
 use unit::Unit;
 pub(crate) use unpack::unpack_stores;
@@ -391,16 +391,14 @@ impl Standbys {
         placement::forget_lost_store(&self.volumes, name)
     }
 
-    /// Prepares the restore of a volume that is in a unit: copies `source` into the store, beside the
-    /// volume's present data. Returns `None` for plain volumes. Blocks.
-    pub(crate) fn prepare_replacement(&self, name: &str, source: &Path) -> io::Result<Option<Replacement>> {
-        let Some(unit) = self.find_writable_unit(name)? else { return Ok(None) };
-        Replacement::prepare(&unit.store, &self.volumes, name, source).map(Some)
-    }
-
-    /// Fails if a volume is in a unit to which this node may not write. Blocks.
-    pub(crate) fn check_writable(&self, name: &str) -> io::Result<()> {
-        self.find_writable_unit(name).map(drop)
+    /// Runs `rewrite`, which replaces the files of a volume one by one. If the volume is in a unit, this node
+    /// must be its writer, and no round begins meanwhile. Blocks.
+    pub(crate) fn run_rewrite(&self, name: &str, rewrite: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        let Some(unit) = self.find_writable_unit(name)? else { return rewrite() };
+        let _rewriting = unit.rewriting.lock();
+        // btrfs counts deleted files against the limit for a while.
+        let _suspended_limit = unit.store.suspend_limit()?;
+        rewrite()
     }
 
     fn find_writable_unit(&self, name: &str) -> io::Result<Option<Arc<Unit>>> {

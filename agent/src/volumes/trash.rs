@@ -21,6 +21,8 @@ use super::snapshots::Snapshots;
 
 /// Subdirectory of the volumes directory. This name is stored on the disks of nodes.
 const TRASH_DIR: &str = ".deleted";
+/// Points of a deleted volume that has snapshots, in its directory. This name is stored, too.
+const POINTS_DIR: &str = "points";
 
 /// Keeps a list from seeing an eviction before its cause is recorded.
 static EVICTING: Mutex<()> = Mutex::new(());
@@ -77,6 +79,11 @@ impl Trash {
                 snapshots.remove_link(&snapshot.id)?;
             }
         }
+        let points = snapshots.points();
+        if !points.list_snapshots()?.is_empty() {
+            DirBuilder::new().recursive(true).mode(0o700).create(&source)?;
+            points.move_out(&source.join(POINTS_DIR))?;
+        }
         let Some(directory) = if_exists(File::open(&source))? else { return Ok(()) };
         directory.set_modified(SystemTime::now())?;
         self.create_directory()?;
@@ -98,6 +105,11 @@ impl Trash {
     /// Makes the directory of a deleted volume that of the volume `name`, which must have none.
     pub(crate) fn undelete(&self, directory: &Path, name: &str) -> io::Result<()> {
         let target = self.volumes.join(name);
+        if if_exists(fs::symlink_metadata(&target))?.is_some() {
+            return Err(io::ErrorKind::AlreadyExists.into());
+        }
+        // The points come first, because the request is repeated only while the deleted volume exists.
+        Snapshots::of(&self.volumes, name).points().move_in(&directory.join(POINTS_DIR))?;
         renameat_with(CWD, directory, CWD, &target, RenameFlags::NOREPLACE)?;
         sync_parent(&target)?;
         sync_parent(directory)

@@ -476,8 +476,8 @@ fn check_copies_in_place(cluster: &Cluster, local: &Project<'_>) {
     assert_eq!(fs::metadata(&directory).unwrap().ino(), inode);
     assert!(!directory.join("later").exists());
     let snapshot = cluster.run_line("volume snapshots local_dir.pgdata -o name");
-    let snapshots = cluster.agent_dirs(0).1.join("volumes/local_dir.pgdata/snapshots");
-    let previous = snapshots.join(snapshot.trim()).join("_data/content/later");
+    let previous = cluster.path("previous");
+    cluster.run_line(&format!("cp --snapshot {} local_dir.pgdata:/later {previous}", snapshot.trim()));
     assert_eq!(fs::read_to_string(previous).unwrap(), "new");
 
     // A new machine would lack the directory, too.

@@ -138,3 +138,4 @@ mod volume_copies;
 mod volume_limits;
 mod volume_moves;
 mod volume_plugins;
+mod volume_restores;

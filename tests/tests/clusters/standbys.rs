@@ -9,6 +9,7 @@ mod disks;
 mod lost_store;
 mod reboot;
 mod recovery;
+mod returns;
 mod streams;
 
 use nix::sys::signal::Signal;

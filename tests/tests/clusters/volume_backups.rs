@@ -63,10 +63,15 @@ fn a_snapshot_of_a_stack_has_one_moment_and_can_be_restored() {
     let task = cluster.wait_for_running("shop/db", 1, 60)[0].id.clone();
 
     cluster.run_ok(&["volume", "snapshot", "--stack", "shop", "--name", "one"]);
+    let copy_out = |snapshot: &str, path: &str| {
+        let target = cluster.path(&format!("{snapshot}-{}", path.replace('/', "")));
+        cluster.run_line(&format!("cp --snapshot {snapshot} {path} {target}"));
+        PathBuf::from(target)
+    };
     let [in_first, in_second] =
-        [&first, &second].map(|volume| count_lines(&volume.join("snapshots/one/_data/lines")));
+        ["shop_first:/lines", "shop_second:/lines"].map(|path| count_lines(&copy_out("one", path)));
     assert!(in_first == in_second || in_first == in_second + 1, "{in_first} and {in_second} lines");
-    assert!(first.join("snapshots/one/_data/dump").exists() && !first.join("_data/dump").exists());
+    assert!(copy_out("one", "shop_first:/dump").exists() && !first.join("_data/dump").exists());
     let wait_for_writes = || {
         let before = count_lines(&first.join("_data/lines"));
         wait_until(
@@ -99,17 +104,11 @@ fn a_snapshot_of_a_stack_has_one_moment_and_can_be_restored() {
         missing.contains("nothing was restored") && missing.contains("there is no snapshot two"),
         "{missing}"
     );
-    // The second volume cannot get its snapshot, so the first one is changed back.
-    let set_flag = |flag| {
-        assert!(
-            Command::new("chattr")
-                .arg(flag)
-                .arg(second.join("snapshots"))
-                .status()
-                .expect("run chattr")
-                .success()
-        );
-    };
+    // The second volume cannot lose this file, so the first one is changed back.
+    let fixed = second.join("_data/fixed");
+    fs::write(&fixed, "fixed").expect("write a file");
+    let set_flag =
+        |flag| assert!(Command::new("chattr").arg(flag).arg(&fixed).status().expect("run chattr").success());
     set_flag("+i");
     let failed = cluster.run(&["volume", "restore", "--stack", "shop", "--snapshot", "one", "--yes"]);
     set_flag("-i");
@@ -123,7 +122,7 @@ fn a_snapshot_of_a_stack_has_one_moment_and_can_be_restored() {
     assert!(first.join("_data/dump").exists() && !first.join("_data/later").exists());
     let snapshots = cluster.run_ok(&["volume", "snapshots", "shop_first", "-o", "name"]);
     let previous = snapshots.strip_prefix("one\n").expect("the oldest snapshot is the first").trim();
-    assert!(first.join("snapshots").join(previous).join("_data/later").exists(), "{snapshots}");
+    assert!(copy_out(previous, "shop_first:/later").exists(), "{snapshots}");
     wait_for_writes();
     cluster.run_ok(&["volume", "rm", "shop_first", "--snapshot", "one", "--yes"]);
     assert_eq!(cluster.run_ok(&["volume", "snapshots", "shop_first", "-o", "name"]).trim(), previous);

@@ -20,5 +20,6 @@ mod output;
 mod pebble;
 mod programs;
 mod requests;
+mod restores;
 mod shop;
 mod upgrade;

@@ -17,6 +17,7 @@ use super::content::TICK;
 use super::live::Live;
 use super::manifest::{Content, Entry, Header, Manifest};
 use super::receipt::Receipt;
+use super::roles::Role;
 use super::space::choose_return_reserve;
 use super::store::Store;
 use crate::tasks::task::to_timestamp;
@@ -97,7 +98,7 @@ impl Draft {
         Ok(self.files.bytes)
     }
 
-    /// After the last round: stores the point as a needed one, with the reserve for its return.
+    /// After the last round: stores the point. That of a release is needed, and gets the reserve for its return.
     pub(crate) fn keep(&mut self, name: &str) -> io::Result<StoredPoint> {
         let Draft { live, files, entries, last_round } = self;
         let examined =
@@ -112,8 +113,11 @@ impl Draft {
             manifest.header.summary.backup.clone_from(&receipt.backup);
         }
         files.pool.write(&manifest)?;
-        let reserve = choose_return_reserve(&files.store.volumes, manifest.entries.len())?;
-        files.store.reserve(name, reserve)?;
+        if Role::of(name).is_none() {
+            files
+                .store
+                .reserve(name, choose_return_reserve(&files.store.volumes, manifest.entries.len())?)?;
+        }
         Ok(manifest.header.summary)
     }
 }
@@ -184,5 +188,5 @@ pub(super) fn create_header(live: &Live, name: &str, backup: &str) -> Header {
         backup: backup.to_owned(),
         ..StoredPoint::default()
     };
-    Header { summary, location: live.location.clone(), ..Header::default() }
+    Header { summary, location: live.location.clone(), is_in_place: live.is_in_place, ..Header::default() }
 }

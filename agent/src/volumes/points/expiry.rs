@@ -7,14 +7,15 @@ use std::collections::HashSet;
 use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use wharf_cluster::backup::{RESTORE_SNAPSHOT_DAYS, RESTORE_SNAPSHOTS};
-use wharf_files::if_exists;
+use wharf_proto::v1::SavedCopy;
 
 use super::content::count_bytes;
-use super::store::{POINTS_DIR, Store};
+use super::roles::Role;
+use super::store::{POINTS_DIR, Store, UNDO_TIME};
 use crate::tasks::task::to_timestamp;
 use crate::volumes::removed::move_to_removed;
 use crate::volumes::room::{Expendable, measure_directory};
@@ -23,59 +24,36 @@ use crate::volumes::snapshots::Snapshots;
 const DAY: Duration = Duration::from_secs(24 * 3600);
 /// Age of a point that the controllers must have forgotten.
 const MAX_POINT_AGE: Duration = DAY.saturating_mul(35);
-/// Time for which the snapshot of a restore never gives way. The restore needs it if another volume fails.
-const UNDO_TIME: Duration = Duration::from_secs(3600);
 /// File in the directory of all points that names what a full disk has taken, in one line each.
 const GIVEN_UP_FILE: &str = ".given-up";
 /// Number of lines in that file.
 const MAX_GIVEN_UP: usize = 5;
 
-/// Snapshot of the data from before a restore.
-struct RestoreSnapshot {
-    volume: String,
-    name: String,
-    directory: PathBuf,
-    created: u64,
-    /// Number of newer ones of the same volume.
-    rank: usize,
-}
-
-fn list_restore_snapshots(volumes: &Path) -> io::Result<Vec<RestoreSnapshot>> {
-    let mut found = Vec::new();
-    for entry in if_exists(fs::read_dir(volumes))?.into_iter().flatten() {
-        let volume = entry?.file_name().to_string_lossy().into_owned();
-        if volume.starts_with('.') {
-            continue;
-        }
-        let snapshots = Snapshots::of(volumes, &volume);
-        // A volume that cannot be read, or is being removed, must not hold up the others.
-        let all = snapshots.list().unwrap_or_default().into_iter().rev();
-        let expiring = all.filter_map(|snapshot| Some((snapshots.find_expiring(&snapshot.id)?, snapshot)));
-        found.extend(expiring.enumerate().map(|(rank, (directory, snapshot))| RestoreSnapshot {
-            volume: volume.clone(),
-            name: snapshot.id,
-            directory,
-            created: snapshot.created,
-            rank,
-        }));
-    }
-    Ok(found)
-}
-
 fn is_older(created: u64, age: Duration, now: SystemTime) -> bool {
     Duration::from_millis(to_timestamp(now).0.saturating_sub(created)) >= age
 }
 
-/// Removes what has expired, and the files that a killed agent has left. `delete_removed_data` deletes the
-/// files of the snapshots. Returns whether one of these has expired.
-pub(crate) fn expire(volumes: &Path, now: SystemTime) -> io::Result<bool> {
+/// Removes the old snapshots of a volume's restores, and returns whether there were any. `delete_removed_data`
+/// deletes the files of those that are directories.
+pub(crate) fn expire_snapshots(volumes: &Path, volume: &str, now: SystemTime) -> io::Result<bool> {
+    let snapshots = Snapshots::of(volumes, volume);
     let mut has_expired = false;
-    for RestoreSnapshot { volume, name, directory, created, rank } in list_restore_snapshots(volumes)? {
-        if rank >= RESTORE_SNAPSHOTS || is_older(created, DAY * RESTORE_SNAPSHOT_DAYS, now) {
-            move_to_removed(volumes, &directory)?;
-            tracing::info!(volume, snapshot = name, "the data from before a restore has expired");
+    for (rank, snapshot) in snapshots.list_expiring()?.into_iter().rev().enumerate() {
+        if rank >= RESTORE_SNAPSHOTS || is_older(snapshot.created, DAY * RESTORE_SNAPSHOT_DAYS, now) {
+            snapshots.remove(&snapshot.id)?;
+            tracing::info!(volume, snapshot = snapshot.id, "the data from before a restore has expired");
             has_expired = true;
         }
+    }
+    Ok(has_expired)
+}
+
+/// Removes what has expired, and the files that a killed agent has left. Returns whether a snapshot has expired.
+pub(crate) fn expire(volumes: &Path, now: SystemTime) -> io::Result<bool> {
+    let mut has_expired = false;
+    for volume in Snapshots::list_volumes(volumes)? {
+        // A volume that cannot be read, or is being removed, must not hold up the others.
+        has_expired |= expire_snapshots(volumes, &volume, now).unwrap_or(false);
     }
     for store in Store::list_all(volumes)? {
         let clean = || -> io::Result<()> {
@@ -104,24 +82,36 @@ pub(crate) fn list_expendable(volumes: &Path, now: SystemTime) -> io::Result<Vec
             let (store, name) = (store.clone(), point.name);
             let give_up = Box::new(move || -> io::Result<()> {
                 if store.give_up(&name)? {
-                    note_given_up(&store.volumes, &format!("restore point {name}"));
+                    let volume = store.directory.file_name().unwrap_or_default().display();
+                    let what = match Role::split(&name) {
+                        Some((Role::Replaced, snapshot)) => format!("snapshot {snapshot} of {volume}"),
+                        _ => format!("restore point {name}"),
+                    };
+                    note_given_up(&store.volumes, &what);
                 }
                 Ok(())
             });
             all.push((point.created, Expendable { measure, give_up }));
         }
     }
-    for RestoreSnapshot { volume, name, directory, created, .. } in list_restore_snapshots(volumes)? {
-        if !is_older(created, UNDO_TIME, now) {
-            continue;
+    for volume in Snapshots::list_volumes(volumes)? {
+        let snapshots = Snapshots::of(volumes, &volume);
+        for SavedCopy { id, created, .. } in snapshots.list_expiring().unwrap_or_default() {
+            // Those that are points are listed above.
+            if let Some(directory) = snapshots.find_expiring(&id)
+                && is_older(created, UNDO_TIME, now)
+            {
+                let what = format!("snapshot {id} of {volume}");
+                let (volumes, measured) = (volumes.to_owned(), directory.clone());
+                let give_up = Box::new(move || -> io::Result<()> {
+                    move_to_removed(&volumes, &directory)?;
+                    note_given_up(&volumes, &what);
+                    Ok(())
+                });
+                let measure = Box::new(move || measure_directory(&measured));
+                all.push((created, Expendable { measure, give_up }));
+            }
         }
-        let (volumes, measured) = (volumes.to_owned(), directory.clone());
-        let give_up = Box::new(move || -> io::Result<()> {
-            move_to_removed(&volumes, &directory)?;
-            note_given_up(&volumes, &format!("snapshot {name} of {volume}"));
-            Ok(())
-        });
-        all.push((created, Expendable { measure: Box::new(move || measure_directory(&measured)), give_up }));
     }
     all.sort_by_key(|(created, _)| *created);
     Ok(all.into_iter().map(|(_, data)| data).collect())

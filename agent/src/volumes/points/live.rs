@@ -19,6 +19,10 @@ use super::PointError;
 use super::manifest::Entry;
 use crate::volumes::mirror::description::{Description, IsKnown, describe_selected};
 
+/// Location of a volume without mounts in it. Points store this text, so it never changes.
+pub(crate) const WHOLE_VOLUME: &str = "the volume";
+
+#[allow(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(crate) struct Live {
     directory: File,
     /// Name in `directory`, if the data is a single file.
@@ -30,6 +34,10 @@ pub(crate) struct Live {
     pub(crate) can_clone: bool,
     /// True if files can be renamed between the data and the store.
     pub(crate) can_move: bool,
+    /// True if deleted files keep their space, because a round of the standby has them.
+    pub(crate) keeps_deleted: bool,
+    /// True for the directory of a project that is used in place. An uploaded one has its files in `content`.
+    pub(crate) is_in_place: bool,
     pub(super) cancelled: CancellationToken,
 }
 
@@ -43,8 +51,16 @@ impl Live {
         };
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let directory = File::from(openat2(CWD, directory, flags, Mode::empty(), ResolveFlags::NO_SYMLINKS)?);
-        let mut live =
-            Live { directory, only, location: String::new(), can_clone: false, can_move: false, cancelled };
+        let mut live = Live {
+            directory,
+            only,
+            location: String::new(),
+            can_clone: false,
+            can_move: false,
+            keeps_deleted: false,
+            is_in_place: false,
+            cancelled,
+        };
         let find_mount = |path: &Path| {
             let found = statx(CWD, path, AtFlags::empty(), StatxFlags::MNT_ID).ok()?;
             Some((found.stx_mnt_id, found.stx_dev_major, found.stx_dev_minor))

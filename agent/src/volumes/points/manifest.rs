@@ -29,6 +29,9 @@ pub(super) struct Header {
     /// Number of entries. A file that lacks some must not pass for a point with fewer files.
     #[prost(uint64, tag = "5")]
     pub(super) entries: u64,
+    /// See `Live::is_in_place`. Feature level 9 has not stored this.
+    #[prost(bool, tag = "10")]
+    pub(super) is_in_place: bool,
     /// True if each content [is kept](Content::is_kept). Feature level 9 has not stored this.
     #[prost(bool, tag = "20")]
     pub(super) is_complete: bool,

@@ -31,10 +31,11 @@ use super::draft::create_header;
 use super::live::{Live, open_below, to_path};
 use super::manifest::{Content, Entry, Manifest};
 use super::rewrite::{Rewrite, Source};
+use super::roles::Role;
 use super::store::{Pool, REPLACED_FILE, REWRITING_FILE, Store};
 use crate::volumes::mirror::blocks::BlockHashes;
 use crate::volumes::mirror::extras::make_holes;
-use crate::volumes::room::{check_free_space, make_room, measure_disk};
+use crate::volumes::room::{check_free_space, check_not_filled, make_room, measure_disk};
 
 /// Number of files that an error names.
 const MAX_NAMED_FILES: usize = 5;
@@ -116,6 +117,18 @@ fn locate_saved<'a>(path: &'a Bytes, content: &'a Content) -> &'a Bytes {
     if content.backup_path.is_empty() { path } else { &content.backup_path }
 }
 
+/// Returns the entries at and below `path`, and its parents. A hard link to another file becomes that file.
+pub(super) fn select_entries(entries: &[Entry], path: &Path) -> Vec<Entry> {
+    let by_path: HashMap<&Bytes, &Entry> = entries.iter().map(|entry| (&entry.path, entry)).collect();
+    let is_selected = |own: &[u8]| to_path(own).starts_with(path) || path.starts_with(to_path(own));
+    let find_first = |entry: &Entry| {
+        let first = &entry.file_type.same_as;
+        let first = if is_selected(first) { None } else { by_path.get(first).copied() };
+        Entry { path: entry.path.clone(), ..first.unwrap_or(entry).clone() }
+    };
+    entries.iter().filter(|entry| is_selected(&entry.path)).map(find_first).collect()
+}
+
 /// Fails unless a disk can take `bytes` more, once the `reserved` bytes are free.
 fn check_room(directory: &Path, bytes: u64, reserved: u64) -> io::Result<()> {
     let free = measure_disk(directory)?.0.saturating_add(reserved);
@@ -181,7 +194,7 @@ impl Return<'_> {
             }
         }
         if lack.paths.is_empty() && !live.can_clone {
-            let grown_bytes = written_bytes.saturating_sub(freed_bytes);
+            let grown_bytes = written_bytes.saturating_sub(if live.keeps_deleted { 0 } else { freed_bytes });
             if live.directory().metadata()?.dev() == store.volumes.metadata()?.dev() {
                 self.make_room(copied_bytes.max((copied_bytes + written_bytes).saturating_sub(freed_bytes)))?;
             } else {
@@ -329,22 +342,34 @@ impl Return<'_> {
 
     /// Gives the data the files of the point, after [`Return::set_aside`].
     pub(crate) fn replace(&self, previous: &str) -> io::Result<()> {
-        let directory = &self.store.directory;
         let _returning = self.store.locks.returning.lock();
-        let _rewriting = REWRITING.lock();
         if self.store.has_mark(REPLACED_FILE, previous)? && !self.store.has_mark(REWRITING_FILE, previous)? {
             return Ok(());
         }
         if self.find_previous(previous)?.is_none() {
             return Err(io::Error::other("the present data has not been set aside"));
         }
-        let (point, mut spare) = (self.store.read(self.point)?, self.store.read(previous)?);
         // Programs of the host are not stopped.
-        let has_begun = self.store.has_begun_return(previous)?;
-        if !has_begun && self.has_changed_since(&spare)? {
+        if !self.store.has_begun_return(previous)? && self.has_changed_since(&self.store.read(previous)?)? {
             self.keep_present_data(previous)?;
-            spare = self.store.read(previous)?;
         }
+        self.replace_files(previous)
+    }
+
+    /// Takes both steps at once, or continues the second one.
+    pub(super) fn set_aside_and_replace(&self, previous: &str) -> io::Result<()> {
+        let _returning = self.store.locks.returning.lock();
+        if !self.store.has_begun_return(previous)? {
+            self.keep_present_data(previous)?;
+        }
+        self.replace_files(previous)
+    }
+
+    fn replace_files(&self, previous: &str) -> io::Result<()> {
+        let directory = &self.store.directory;
+        let _rewriting = REWRITING.lock();
+        let (point, spare) = (self.store.read(self.point)?, self.store.read(previous)?);
+        let has_begun = self.store.has_begun_return(previous)?;
         let mut rewrite = self.plan(&point, &spare.entries)?;
         if !has_begun {
             self.check_vacancies(&spare, &rewrite)?;
@@ -466,12 +491,15 @@ impl Return<'_> {
         }
         lack.check()?;
         let written_bytes: u64 = sources.iter().map(|(_, content, ..)| content.bytes).sum();
-        let is_full =
-            rewrite.can_move && make_room(&store.volumes, written_bytes.saturating_sub(freed_bytes)).is_err();
+        // The point of a restore goes with it.
+        let is_temporary = Role::of(&point.header.summary.name) == Some(Role::Loaded);
+        let prefers_moves = rewrite.can_move
+            && (is_temporary
+                || make_room(&store.volumes, written_bytes.saturating_sub(freed_bytes)).is_err());
         let mut unmovable = store.list_pinned(&point.header.summary.name)?;
         // Of several entries with one source, only the last can take it.
         for (entry, _, number, has_one_link) in sources.into_iter().rev() {
-            let is_moved = unmovable.insert(number) && is_full && has_one_link;
+            let is_moved = unmovable.insert(number) && prefers_moves && has_one_link;
             let path = store.locate_file(number);
             rewrite
                 .sources
@@ -483,27 +511,25 @@ impl Return<'_> {
     fn rewrite(&self, point: &Manifest, rewrite: &Rewrite, previous: &str) -> io::Result<()> {
         let mark = self.store.directory.join(REWRITING_FILE);
         write_atomically(&mark, previous.as_bytes(), 0o600, Durability::Full)?;
-        rewrite.apply(&point.entries, &self.live.root(), &self.live.cancelled)?;
-        Ok(rustix::fs::syncfs(self.live.directory())?)
+        let live = self.live;
+        if let Err(error) = rewrite.apply(&point.entries, &live.root(), &live.cancelled) {
+            if error.kind() == io::ErrorKind::StorageFull {
+                let needed = list_needed(point, &rewrite.staying).into_iter();
+                let missing =
+                    needed.filter(|(entry, _)| open_below(live.directory(), to_path(&entry.path)).is_none());
+                check_not_filled(&live.root(), missing.map(|(_, content)| content.bytes).sum())?;
+            }
+            return Err(error);
+        }
+        Ok(rustix::fs::syncfs(live.directory())?)
     }
 
     /// Copies `path` of the point, with its parents, to the new directory `target` on the disk of the store.
-    /// Hard links become separate files. The copy is useless if it lacks any.
+    /// The copy is useless if it lacks any files.
     pub(crate) fn extract(&self, path: &Path, target: &Path) -> io::Result<Lack> {
         let Return { store, live, .. } = *self;
         let point = store.read(self.point)?;
-        let by_path: HashMap<&Bytes, &Entry> =
-            point.entries.iter().map(|entry| (&entry.path, entry)).collect();
-        let selected = point.entries.iter().filter(|entry| {
-            let own = to_path(&entry.path);
-            own.starts_with(path) || path.starts_with(own)
-        });
-        let find_first = |entry: &Entry| {
-            let first = &entry.file_type.same_as;
-            let first = if first.is_empty() { None } else { by_path.get(first).copied() };
-            Entry { path: entry.path.clone(), ..first.unwrap_or(entry).clone() }
-        };
-        let entries = Vec::from_iter(selected.map(find_first));
+        let entries = select_entries(&point.entries, path);
         let contents = entries.iter().filter_map(|entry| entry.content.as_ref());
         make_room(&store.volumes, contents.map(|content| content.bytes).sum())?;
         // The files are checked after they were copied, because those without a copy are read in the live data.

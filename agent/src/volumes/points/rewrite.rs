@@ -159,9 +159,10 @@ pub(super) fn fill(
     }
     let reader = read_blocks(source, source.metadata()?.len(), cancelled);
     let file = replica.open(path)?;
-    file.set_len(reader.size)?;
-    for offset in reader.list_blocks()? {
-        file.write_all_at(&reader.read_block(offset)?, offset)?;
+    let offsets = reader.list_blocks()?;
+    // Writing the last block sets the size, unless the file ends with a hole.
+    if offsets.last().is_none_or(|last| last + reader.block_size < reader.size) {
+        file.set_len(reader.size)?;
     }
-    Ok(())
+    offsets.into_iter().try_for_each(|offset| file.write_all_at(&reader.read_block(offset)?, offset))
 }

@@ -1,6 +1,6 @@
 //! The directory with the points of one volume or path, `VOLUMES/.points/KEY`:
 //!
-//! * `NAME.point`: a manifest
+//! * `NAME.point`: a manifest. `roles` has the names of those that no release owns
 //! * `NAME.needed`: exists while an unfinished release needs that point. Its space is the reserve for the return
 //! * `files`: the copies of all points, by their numbers
 //! * `backup`: a manifest without a point, with the versions of the files in the latest backup
@@ -26,6 +26,8 @@ use super::PointError;
 use super::expiry::note_given_up;
 use super::live::open_parent;
 use super::manifest::{Content, Header, Manifest};
+use super::roles::Role;
+use crate::volumes::mirror::Version;
 use crate::volumes::removed::move_to_removed;
 use crate::volumes::room::check_free_space;
 
@@ -41,6 +43,8 @@ pub(super) const REPLACED_FILE: &str = "replaced";
 
 /// Time after which a point no longer counts as needed, in case the node never hears of its release's end.
 const MAX_NEED: Duration = Duration::from_secs(7 * 24 * 3600);
+/// The same for the data that a restore has set aside. The restore needs it if another volume fails.
+pub(super) const UNDO_TIME: Duration = Duration::from_secs(3600);
 
 /// Locks of the open stores, by directory.
 static LOCKS: Mutex<BTreeMap<PathBuf, Weak<Locks>>> = Mutex::new(BTreeMap::new());
@@ -95,6 +99,21 @@ impl Store {
         Ok(self.list_headers()?.into_iter().map(Header::summarize).collect())
     }
 
+    /// Returns the points of releases, the oldest first.
+    pub(crate) fn list_of_releases(&self) -> io::Result<Vec<StoredPoint>> {
+        Ok(self.list()?.into_iter().filter(|point| Role::of(&point.name).is_none()).collect())
+    }
+
+    /// Returns the names of all points, also of damaged ones. Reads none of them.
+    pub(super) fn list_names(&self) -> io::Result<Vec<String>> {
+        let paths = self.list_manifests()?;
+        Ok(paths.iter().filter_map(|path| Some(path.file_stem()?.to_str()?.to_owned())).collect())
+    }
+
+    pub(super) fn has_point(&self, name: &str) -> io::Result<bool> {
+        self.locate(name, POINT_SUFFIX)?.try_exists()
+    }
+
     /// Leaves out points that cannot be read, which must not stand in the way of new ones.
     pub(super) fn list_headers(&self) -> io::Result<Vec<Header>> {
         let mut headers =
@@ -115,7 +134,7 @@ impl Store {
     }
 
     fn locate(&self, name: &str, suffix: &str) -> io::Result<PathBuf> {
-        check_snapshot_name(name).map_err(io::Error::other)?;
+        check_snapshot_name(Role::split(name).map_or(name, |(_, own)| own)).map_err(io::Error::other)?;
         Ok(self.directory.join(format!("{name}{suffix}")))
     }
 
@@ -136,7 +155,9 @@ impl Store {
     pub(super) fn write(&self, manifest: &Manifest) -> io::Result<()> {
         let name = &manifest.header.summary.name;
         rustix::fs::syncfs(File::open(&self.directory)?)?;
-        self.mark_needed(name)?;
+        if !Store::is_permanent(name) {
+            self.mark_needed(name)?;
+        }
         manifest.write(&self.locate(name, POINT_SUFFIX)?)
     }
 
@@ -188,9 +209,9 @@ impl Store {
     pub(crate) fn settle(&self, name: &str) -> io::Result<()> {
         self.unmark(name)?;
         let _returning = self.locks.returning.lock();
-        for path in self.list_manifests()? {
+        for other in self.list_names()?.iter().filter(|other| Role::of(other).is_none()) {
             // A point that cannot be read expires with its age.
-            let Ok(point) = Manifest::read(&path) else { continue };
+            let Ok(point) = self.read(other) else { continue };
             let (name, present) = (&point.header.summary.name, self.list_numbers()?);
             let is_spent = |content: &Content| {
                 content.file != 0 && content.backup_path.is_empty() && !present.contains(&content.file)
@@ -213,17 +234,18 @@ impl Store {
     }
 
     /// Returns whether a point keeps all its files, however full the disk is.
-    pub(super) fn is_permanent(&self, _name: &str) -> bool {
-        false
+    fn is_permanent(name: &str) -> bool {
+        Role::of(name) == Some(Role::Snapshot)
     }
 
     fn is_marked(&self, name: &str) -> bool {
+        let limit = if Role::of(name) == Some(Role::Replaced) { UNDO_TIME } else { MAX_NEED };
         let marked = self.locate(name, NEEDED_SUFFIX).and_then(|path| path.metadata()?.modified());
-        marked.is_ok_and(|time| time.elapsed().unwrap_or_default() < MAX_NEED)
+        marked.is_ok_and(|time| time.elapsed().unwrap_or_default() < limit)
     }
 
     pub(super) fn is_needed(&self, name: &str) -> bool {
-        self.is_marked(name) || self.is_permanent(name) || self.find_unfinished_return().is_some()
+        self.is_marked(name) || Store::is_permanent(name) || self.find_unfinished_return().is_some()
     }
 
     /// Returns the numbers of the files that running jobs use.
@@ -234,8 +256,9 @@ impl Store {
     /// Returns the numbers of the files that the return to `point` must not move out of the store.
     pub(super) fn list_pinned(&self, point: &str) -> io::Result<HashSet<u64>> {
         let mut pinned = self.list_held();
-        for StoredPoint { name, .. } in self.list()? {
-            if self.is_permanent(&name) || (name != point && self.is_marked(&name)) {
+        for name in self.list_names()?.into_iter().filter(|name| name != point) {
+            // Only the return of a release may cost a point, and only that of a finished release.
+            if Role::of(point).is_some() || Role::of(&name).is_some() || self.is_marked(&name) {
                 // A damaged point must not prevent the return of another one.
                 let Ok(other) = self.read(&name) else { continue };
                 let unsaved = other.contents().filter(|content| content.backup_path.is_empty());
@@ -248,6 +271,16 @@ impl Store {
     /// Returns the file that marks a return which has written only a part of its files, if there is one.
     pub(crate) fn find_unfinished_return(&self) -> Option<PathBuf> {
         Some(self.directory.join(REWRITING_FILE)).filter(|path| path.exists())
+    }
+
+    /// Returns whether a return is changing the data, or has ended after `time`.
+    pub(crate) fn has_returned_since(&self, time: SystemTime) -> bool {
+        let is_later = |mark: fs::Metadata| {
+            // The mark gets its name at the end, which changes only its ctime.
+            SystemTime::UNIX_EPOCH + Duration::from_nanos(Version::of(&mark).changed.unsigned_abs()) > time
+        };
+        self.find_unfinished_return().is_some()
+            || self.directory.join(REPLACED_FILE).metadata().is_ok_and(is_later)
     }
 
     /// Returns whether the return that has set the data aside as `previous` has begun to change it.
@@ -264,7 +297,21 @@ impl Store {
         if self.find_unfinished_return().is_some() {
             return Err(io::Error::other("an unfinished return may need the restore point; try again later"));
         }
+        self.discard(name)
+    }
+
+    /// Removes a point that no unfinished return needs, and the files that only it has.
+    pub(super) fn discard(&self, name: &str) -> io::Result<()> {
         self.remove_if(name, || true).map(drop)
+    }
+
+    /// Removes a point, and leaves its files.
+    pub(super) fn remove_manifest(&self, name: &str) -> io::Result<()> {
+        if if_exists(fs::remove_file(self.locate(name, POINT_SUFFIX)?))?.is_some() {
+            // After a power failure, the point must not be back without its files.
+            File::open(&self.directory)?.sync_all()?;
+        }
+        self.unmark(name)
     }
 
     /// Removes a point unless it is needed. Returns whether it has.
@@ -277,11 +324,7 @@ impl Store {
         if !may_go() {
             return Ok(false);
         }
-        if if_exists(fs::remove_file(self.locate(name, POINT_SUFFIX)?))?.is_some() {
-            // After a power failure, the point must not be back without its files.
-            File::open(&self.directory)?.sync_all()?;
-        }
-        self.unmark(name)?;
+        self.remove_manifest(name)?;
         drop(removing);
         self.delete_unused_files().map(|()| true)
     }

@@ -6,8 +6,11 @@
     reason = "the methods of `Return` fit only one lifetime"
 )]
 
+mod faults;
+mod interruptions;
 mod migrations;
 mod returns;
+mod snapshots;
 mod space;
 mod stored;
 mod uploads;

@@ -12,7 +12,6 @@ use anyhow::{Context, Result};
 use tokio::time::timeout;
 use wharf_cluster::model::{CopyRole, VolumeCopy};
 use wharf_cluster::standby::find_former_epoch;
-use wharf_files::if_exists;
 use wharf_proto::v1::neighbour_api_client::NeighbourApiClient;
 use wharf_proto::v1::{CopyReport, CopyReports, SyncStandbysRequest};
 
@@ -130,13 +129,7 @@ fn is_lost(volumes: &Path, name: &str, snapshot: &str) -> bool {
 /// Returns the snapshots of all volumes, and the plain volumes that have ancestors. Blocks.
 fn list_stored_copies(volumes: &Path) -> io::Result<Vec<CopyReport>> {
     let mut copies = Vec::new();
-    for entry in if_exists(fs::read_dir(volumes))?.into_iter().flatten() {
-        let entry = entry?;
-        let name = entry.file_name().to_string_lossy().into_owned();
-        // The names of the agent's own directories begin with a dot.
-        if name.starts_with('.') || entry.file_type().is_ok_and(|kind| kind.is_file()) {
-            continue;
-        }
+    for name in Snapshots::list_volumes(volumes)? {
         let ancestors = read_plain_ancestors(volumes, &name);
         if !ancestors.is_empty() {
             copies.push(CopyReport { ancestors, ..create_report(&name, CopyRole::Live) });

@@ -26,8 +26,8 @@ use wharf_files::{Durability, if_exists, sync_parent, write_atomically};
 use wharf_image::rootfs::file_copy::{FileHandle, measure_tree};
 use wharf_standby::DiskStep;
 
+use super::UNITS_DIR;
 use super::store::{NONE, Store, count_spare_bytes, delete, describe_full_disk};
-use super::{Claim, UNITS_DIR};
 use crate::spec::volume_data_dir;
 use crate::volumes::directory::DirectoryCopy;
 use crate::volumes::mirror::{Replica, Scanner};
@@ -170,7 +170,7 @@ fn unbind(data: &Path) -> io::Result<()> {
 }
 
 /// Swaps two directories atomically and durably.
-pub(super) fn exchange(first: &Path, second: &Path) -> io::Result<()> {
+pub(crate) fn exchange(first: &Path, second: &Path) -> io::Result<()> {
     renameat_with(CWD, first, CWD, second, RenameFlags::EXCHANGE)?;
     sync_parent(second)
 }
@@ -413,48 +413,6 @@ impl Placement<'_> {
         }
         self.create_volume(name)?;
         self.mark(name)
-    }
-}
-
-/// New data for a volume in a unit, for example from a restore. Dropping it deletes the staging directory:
-/// the new data before `commit`, and the replaced data after it.
-pub(crate) struct Replacement {
-    /// Staging directory in the store.
-    staged: PathBuf,
-    /// The volume's directory in the store.
-    present: PathBuf,
-    /// The volume's `_data`, at which `present` is mounted.
-    data: PathBuf,
-    /// Lifts the store's size limit, because the old and the new data exist at the same time.
-    _suspended_limit: Claim,
-}
-
-impl Replacement {
-    pub(super) fn prepare(store: &Store, volumes: &Path, name: &str, source: &Path) -> io::Result<Self> {
-        // `commit` renames the staging directory, and a rename cannot cross subvolumes. So that directory is
-        // in `live`, too.
-        let replacement = Replacement {
-            staged: store.locate_staged(name),
-            present: store.live().join(name),
-            data: volume_data_dir(volumes, name),
-            _suspended_limit: store.suspend_limit()?,
-        };
-        TreeCopy::begin_into_store(store, source, replacement.staged.clone())?.finish()?;
-        Ok(replacement)
-    }
-
-    /// Swaps the new data with the volume's present data. Nothing may use the volume.
-    pub(crate) fn commit(&self) -> io::Result<()> {
-        exchange(&self.staged, &self.present)?;
-        bind(&self.present, &self.data)
-    }
-}
-
-impl Drop for Replacement {
-    fn drop(&mut self) {
-        if let Err(error) = delete(&self.staged) {
-            tracing::warn!(path = %self.staged.display(), %error, "cannot delete a directory; retrying later");
-        }
     }
 }
 

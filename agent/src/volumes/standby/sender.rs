@@ -28,6 +28,7 @@ use anyhow::{Context, Result, ensure};
 use futures::StreamExt;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::io::ReaderStream;
+use wharf_cluster::model::DataId;
 use wharf_proto::v1::standby_frame::Frame;
 use wharf_runtime::lease::read_clock;
 use wharf_standby::{Record, RoundBase};
@@ -40,6 +41,7 @@ use super::unit::Unit;
 use super::{Services, run_blocking};
 use crate::error::format_error;
 use crate::images::NodeLink;
+use crate::volumes::points;
 
 /// Time between two requests for the lease, and the longest time for one.
 pub(super) const ASK_INTERVAL: Duration = Duration::from_secs(1);
@@ -213,6 +215,19 @@ fn prepare_round(store: &Store, offer: String, transaction: Option<u64>) -> io::
     Ok(RoundPlan { base, has_changed })
 }
 
+/// Takes the snapshot of a round, but never in the middle of a return. The mark of a return stays on this node,
+/// so a standby would start on the mixed files. Blocks.
+fn capture_round(unit: &Unit) -> io::Result<(String, u64)> {
+    let _rewriting = unit.rewriting.lock();
+    for name in &unit.read().wanted.volumes {
+        let points = points::Store::of(&unit.volumes, &DataId::Volume(name.as_str().into()));
+        if points.find_unfinished_return().is_some() {
+            return Err(io::Error::other(format!("volume {name} has only a part of its restored files")));
+        }
+    }
+    unit.store.create_snapshot()
+}
+
 /// Runs one round, and returns the snapshot that the standby has afterwards. `last` is the result of the
 /// previous round in this epoch. Waits for the standby are cancelled if the epoch ends (`run_in_epoch`).
 async fn send_round(
@@ -256,7 +271,7 @@ async fn send_round(
         unit.note_ancestors(names).await?;
     }
     let blocking_unit = unit.clone();
-    let (name, transaction) = run_blocking(move || blocking_unit.store.create_snapshot()).await?;
+    let (name, transaction) = run_blocking(move || capture_round(&blocking_unit)).await?;
     *needs_repair = false;
     // Both nodes keep `base` until a full stream has arrived. That stream has version 1, in case the newer
     // version is what fails.

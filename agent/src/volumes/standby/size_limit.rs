@@ -63,13 +63,13 @@ impl SizeLimit {
         self.setting = Setting::Unknown;
     }
 
-    /// Removes the limit while the result exists. A restore needs space for the old and the new data.
+    /// Removes the limit while the result exists.
     pub(super) fn suspend(&mut self, live: &Path) -> io::Result<Claim> {
         self.set(live, /* bytes */ None)?;
         Ok(self.suspensions.clone())
     }
 
-    pub(super) fn is_suspended(&self) -> bool {
+    fn is_suspended(&self) -> bool {
         self.suspensions.is_shared()
     }
 

@@ -270,16 +270,9 @@ impl Store {
         self.limit.lock().suspend(&self.live())
     }
 
-    /// Returns the place for the new data of a volume during a restore, which must suspend the limit.
-    pub(super) fn locate_staged(&self, name: &str) -> PathBuf {
-        self.live().join(format!(".restore-{name}"))
-    }
-
-    /// Deletes the data of an interrupted restore, which would count towards the limit. A suspended limit
-    /// means that a restore is running, so nothing is deleted then.
+    /// Deletes what an interrupted restore of feature level 9 or earlier has left. It counts towards the limit.
     pub(super) fn delete_staged(&self, name: &str) -> io::Result<()> {
-        let limit = self.limit.lock();
-        if limit.is_suspended() { Ok(()) } else { delete(&self.locate_staged(name)) }
+        delete(&self.live().join(format!(".restore-{name}")))
     }
 
     /// Lets btrfs free the space of deleted snapshots now, instead of within half a minute.

@@ -50,6 +50,10 @@ pub(super) struct Unit {
     pub(super) store: Store,
     /// Held while the content of the store changes.
     pub(super) disk: tokio::sync::Mutex<()>,
+    /// Held during a return to a point, and while a round takes its snapshot.
+    pub(super) rewriting: Mutex<()>,
+    /// Directory of the node's volumes.
+    pub(super) volumes: PathBuf,
     pub(super) status: Mutex<Status>,
     record: watch::Sender<Arc<Record>>,
     /// Held while the record is written. True once the unit was removed from the node.
@@ -64,6 +68,8 @@ impl Unit {
             id: id.to_owned(),
             store: Store::new(volumes.join(UNITS_DIR).join(id)),
             disk: tokio::sync::Mutex::default(),
+            rewriting: Mutex::default(),
+            volumes: volumes.to_owned(),
             status: Mutex::default(),
             record: watch::Sender::default(),
             is_removed: tokio::sync::Mutex::default(),

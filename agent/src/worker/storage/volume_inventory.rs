@@ -193,7 +193,6 @@ impl Worker {
                 let removed = standbys.run_removal(|| {
                     if with_copies.contains(&name) {
                         named_volumes::mark_snapshots_removed(&directory, &name)?;
-                        // The links of restore points would keep the files of the volume on the disk.
                         Store::of(&directory, &DataId::Volume(name.as_str().into())).remove_all()?;
                     }
                     named_volumes::mark_removed(&directory, &name, moved_by)
@@ -260,7 +259,7 @@ pub(crate) fn list_volumes_with_data(directory: &Path) -> io::Result<BTreeSet<St
         let inside = directory.canonicalize().map(|directory| directory.join(name));
         inside.is_ok_and(|inside| mounted.iter().any(|mount_point| mount_point.starts_with(&inside)))
     };
-    let names = list_volume_names(directory)?.into_iter();
+    let names = Snapshots::list_volumes(directory)?.into_iter().filter(|name| is_volume_name(name));
     // After an error, a volume counts as having snapshots.
     let has_snapshots = |name: &str| !Snapshots::of(directory, name).list().is_ok_and(|all| all.is_empty());
     let has_data = |name: &str| has_entries(&volume_data_dir(directory, name)) || has_snapshots(name);

@@ -40,7 +40,7 @@ use crate::volumes::directory::DirectoryCopy;
 use crate::volumes::progress::Progress;
 use crate::volumes::restic::{Restic, classify_failure, find_backup_file, registry};
 use crate::worker::Worker;
-use files::{JobFiles, NodePath, Purpose};
+use files::{JobFiles, NodePath};
 use stand_in::StandInMount;
 
 /// Number of steps that are received in advance.
@@ -176,9 +176,7 @@ impl Job {
                 let send = move |files: &mut JobFiles, is_last| files.send_updates(&sender, is_last);
                 reply = self.run_round(&round, send).await?;
             }
-            Step::StartCopy(bytes) => {
-                self.use_files(move |files| files.start_copy(bytes, Purpose::Data)).await?;
-            }
+            Step::StartCopy(bytes) => self.use_files(move |files| files.start_copy(bytes)).await?,
             Step::Updates(updates) => self.use_files(|files| files.apply_updates(updates)).await?,
             Step::AppendState(data) => self.use_files(move |files| files.append_state(&data)).await?,
             Step::Sync(_) => self.use_files(|files| files.sync()).await?,
@@ -209,8 +207,7 @@ impl Job {
             Step::Copy(round) => {
                 reply = self.run_round(&round, JobFiles::copy_changes).await?;
                 if !round.last.is_empty() {
-                    let digest = reply.digest.clone();
-                    self.use_files(move |files| files.finish_copy(&digest)).await?;
+                    self.use_files(JobFiles::finish_rounds).await?;
                 }
             }
             Step::Pause(_) => {
@@ -221,7 +218,7 @@ impl Job {
             Step::KeepSnapshot(name) => self.use_files(move |files| files.keep_snapshot(&name)).await?,
             Step::ListSnapshots(_) => reply.copies = self.use_files(|files| files.snapshots().list()).await?,
             Step::RemoveSnapshot(name) => {
-                self.use_files(move |files| files.remove_snapshot(&name)).await?;
+                self.use_files(move |files| files.snapshots().remove(&name)).await?;
                 self.worker.delete_removed_volumes();
             }
             Step::ResolveConflicts(choice) => {

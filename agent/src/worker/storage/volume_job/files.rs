@@ -1,17 +1,17 @@
 //! The disk operations of a volume job: a move, snapshot, backup or restore that the leader drives step by
 //! step. All methods block.
 //!
-//! Most jobs build a *copy* in a temporary directory beside the volumes. A `Scanner` reads the source and
-//! produces updates, in rounds, and a `Replica` applies them to the copy. For a move, the two are on
-//! different nodes. The complete copy then becomes the volume's data, a snapshot, or the source of a backup.
-//! A copy that is not used is deleted with the job.
+//! A move builds a *copy* in a temporary directory beside the volumes. A `Scanner` reads the source and produces
+//! updates, in rounds, and a `Replica` on the other node applies them to the copy. A copy that is not used is
+//! deleted with the job. Snapshots, backups and restores work with points (`volumes::points`).
 //!
 //! The data of a volume, a snapshot or a copy is in its subdirectory `_data`. A volume with a *standby* is
 //! replicated to a second node, and its `_data` is a mount of a separate file system.
 
+mod earlier_restore;
 mod node_path;
 mod points;
-mod restore;
+mod snapshots;
 mod upload;
 
 use std::fs::{self, DirBuilder, File};
@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use prost::Message;
-use rustix::fs::{AtFlags, CWD, RenameFlags, StatxFlags, ioctl_ficlone, renameat_with, statx};
+use rustix::fs::{AtFlags, CWD, StatxFlags, ioctl_ficlone, statx};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use wharf_cluster::backup::STATE_FILE;
@@ -29,14 +29,14 @@ use wharf_cluster::model::DataId;
 use wharf_proto::v1::stream_data::Data;
 use wharf_proto::v1::{AcceptMove, FileUpdate, FileUpdates, StreamData, VolumeReply};
 
-use super::super::named_volumes::{IncomingVolume, is_mounted, move_to_removed};
+use super::super::named_volumes::{IncomingVolume, is_mounted};
 use super::super::volume_transfer::stream_data;
 use super::stand_in::StandInMount;
 use crate::spec::volume_data_dir;
 use crate::volumes::directory::record_upload;
 use crate::volumes::mirror::extras::Extras;
 use crate::volumes::mirror::{Replica, Round, Scanner, UpdateSink, measure_files};
-use crate::volumes::points::{Draft, Receipt, Upload};
+use crate::volumes::points::{Draft, Keeping, Loaded, Receipt, Upload};
 use crate::volumes::progress::Progress;
 use crate::volumes::quota;
 use crate::volumes::room::make_room;
@@ -52,9 +52,9 @@ const MESSAGE_SIZE: usize = 256 << 10;
 pub(super) enum Purpose {
     /// It becomes the data of the volume.
     Data,
-    /// The same, with the files of a backup.
+    /// It gets the files of a backup, which become a point.
     Restore,
-    /// It becomes a snapshot or a backup.
+    /// It becomes a backup.
     Saving,
 }
 
@@ -84,8 +84,9 @@ pub(super) struct JobFiles {
     receipt: Option<Receipt>,
     extras: Option<Extras>,
     copy: Option<IncomingVolume>,
-    /// Restore point that is being taken.
+    /// Point or snapshot that is being taken.
     draft: Option<Draft>,
+    loaded: Option<Loaded>,
     /// Present if the volume stands in for a bind mount. It is last, because the other fields use its mount.
     pub(super) stand_in: Option<StandInMount>,
 }
@@ -114,6 +115,7 @@ impl JobFiles {
             extras: None,
             copy: None,
             draft: None,
+            loaded: None,
             stand_in: None,
         }
     }
@@ -247,7 +249,7 @@ impl JobFiles {
             }
         })?;
         let copy = self.copy.insert(IncomingVolume::create(self.worker.volumes_dir(), &self.name)?);
-        if self.has_limit && purpose != Purpose::Saving {
+        if self.has_limit && purpose == Purpose::Data {
             // A directory has to be prepared for a limit while it is empty. The next task sets the limit
             // itself.
             quota::create_directory(&copy.directory().join("_data")).map_err(io::Error::other)?;
@@ -255,10 +257,8 @@ impl JobFiles {
         Ok(copy.directory().to_owned())
     }
 
-    pub(super) fn start_copy(&mut self, bytes: u64, purpose: Purpose) -> io::Result<()> {
-        let data = self.create_directory(bytes, purpose)?.join("_data");
-        let target = if purpose == Purpose::Saving { self.locate_files(data) } else { data };
-        self.replica = Some(Replica::create(target)?);
+    pub(super) fn start_copy(&mut self, bytes: u64) -> io::Result<()> {
+        self.replica = Some(Replica::create(self.create_directory(bytes, Purpose::Data)?.join("_data"))?);
         Ok(())
     }
 
@@ -277,11 +277,9 @@ impl JobFiles {
         File::options().create(true).append(true).open(path)?.write_all(data)
     }
 
-    pub(super) fn finish_copy(&mut self, digest: &[u8]) -> io::Result<()> {
-        if self.upload.is_some() {
-            return self.finish_view();
-        }
-        self.replica.take().ok_or_else(no_copy_error)?.finish(digest)
+    /// Follows the last round of [`JobFiles::copy_changes`].
+    pub(super) fn finish_rounds(&mut self) -> io::Result<()> {
+        if self.upload.is_some() { self.finish_view() } else { Ok(()) }
     }
 
     pub(super) fn sync(&self) -> io::Result<()> {
@@ -306,7 +304,7 @@ impl JobFiles {
 
     /// On the target of a move: verifies the copy, and turns it into the volume.
     pub(super) fn accept_move(&mut self, accept: &AcceptMove) -> io::Result<()> {
-        self.finish_copy(&accept.digest)?;
+        self.replica.take().ok_or_else(no_copy_error)?.finish(&accept.digest)?;
         let copy = self.take_copy()?;
         self.worker.commit_moved_volume(copy, accept.number)
     }
@@ -322,115 +320,12 @@ impl JobFiles {
         self.worker.volume_users.run_if_unused(&self.name, || copy.rename_to_volume())
     }
 
-    /// Copies the changes of the volume since the previous round.
+    /// Runs a round of a backup or a snapshot.
     pub(super) fn copy_changes(&mut self, is_last: bool) -> io::Result<VolumeReply> {
-        if let Some(allowance) = self.allowance {
-            return self.run_upload_round(allowance, is_last);
+        match self.allowance {
+            Some(allowance) => self.run_upload_round(allowance, is_last),
+            None => self.run_point_round(Keeping::OnNode, is_last),
         }
-        if self.scanner.is_none() {
-            self.start_local_copy(self.find_data_to_save()?, Purpose::Saving)?;
-        }
-        let (scanner, replica) =
-            self.scanner.as_mut().zip(self.replica.as_mut()).ok_or_else(no_copy_error)?;
-        scanner.scan(replica, is_last).map(describe_round)
-    }
-
-    fn start_local_copy(&mut self, original: PathBuf, purpose: Purpose) -> io::Result<()> {
-        let shares_data = can_clone(&original, self.worker.volumes_dir());
-        let bytes = self.start_scanner(original)?;
-        // Reflinks need no free space.
-        self.start_copy(if shares_data { 0 } else { bytes }, purpose)
-    }
-
-    pub(super) fn keep_snapshot(&mut self, name: &str) -> io::Result<()> {
-        let copy = self.take_copy()?;
-        copy.sync()?;
-        // The volume may have been moved or removed meanwhile.
-        self.find_data()?;
-        self.snapshots().add(name, copy.directory()).map(drop)
-    }
-
-    pub(super) fn remove_snapshot(&self, name: &str) -> io::Result<()> {
-        move_to_removed(self.worker.volumes_dir(), &self.snapshots().find(name)?)
-    }
-
-    pub(super) fn load_snapshot(&mut self, name: &str) -> io::Result<()> {
-        self.start_local_copy(self.snapshots().find_data(name)?, Purpose::Data)?;
-        let is_last = true;
-        let digest = self.copy_changes(is_last)?.digest;
-        // Fails if the snapshot was removed during the copy, in which case the copy may lack files.
-        self.snapshots().find(name)?;
-        self.finish_copy(&digest)
-    }
-
-    /// Makes the copy the data of the volume. The previous data becomes the snapshot `snapshot`.
-    fn replace_data(&mut self, snapshot: &str) -> io::Result<()> {
-        let copy = self.take_copy()?;
-        self.worker.standbys.forget_lost_store(&self.name)?;
-        self.check_is_directory()?;
-        let restored = copy.directory().join("_data");
-        match self.worker.standbys.prepare_replacement(&self.name, &restored)? {
-            Some(replacement) => self.replace_standby_data(&copy, &replacement, snapshot),
-            None => self.exchange_data(&copy, snapshot),
-        }
-    }
-
-    /// Replaces the data of a volume with a standby. That data is on another file system, so it cannot be
-    /// renamed. `replacement` already has the new data there, so the directory of `copy` is reused for the
-    /// previous data, and becomes the snapshot.
-    fn replace_standby_data(
-        &self,
-        copy: &IncomingVolume,
-        replacement: &standby::Replacement,
-        snapshot: &str,
-    ) -> io::Result<()> {
-        let copy_data = copy.directory().join("_data");
-        wharf_image::remove_tree(&copy_data)?;
-        standby::save_content(&self.data_dir(), copy_data)?;
-        self.worker.volume_users.run_if_unused(&self.name, || {
-            self.snapshots().add(snapshot, copy.directory())?;
-            replacement.commit()
-        })
-    }
-
-    /// Replaces the data of a volume on the node's own disk by renaming directories.
-    fn exchange_data(&self, copy: &IncomingVolume, snapshot: &str) -> io::Result<()> {
-        let data = self.data_dir();
-        let volume = self.worker.volumes_dir().join(&self.name);
-        self.worker.volume_users.run_if_unused(&self.name, || {
-            DirBuilder::new().recursive(true).mode(0o700).create(&volume)?;
-            // Without previous data, no snapshot is made.
-            if !data.is_dir() {
-                return fs::rename(copy.directory().join("_data"), &data);
-            }
-            // The copy first becomes the snapshot, and then swaps its data with the volume. In this order, a
-            // crash at any moment leaves the previous data in the volume or in the snapshot.
-            let directory = self.snapshots().add(snapshot, copy.directory())?;
-            if let Err(error) = renameat_with(CWD, directory.join("_data"), CWD, &data, RenameFlags::EXCHANGE)
-            {
-                // The snapshot still has the new data instead of the previous data, so it is removed. If that
-                // fails, too, the first error is the more useful one.
-                let _ = move_to_removed(self.worker.volumes_dir(), &directory);
-                return Err(error.into());
-            }
-            Ok(())
-        })?;
-        File::open(&volume)?.sync_all()
-    }
-
-    /// Makes the snapshot that [`JobFiles::replace_data`] has created the data of the volume again.
-    fn undo_replace(&self, snapshot: &str) -> io::Result<()> {
-        // Without a snapshot, the volume had no data to lose.
-        let Ok(directory) = self.snapshots().find(snapshot) else { return Ok(()) };
-        let replacement = self.worker.standbys.prepare_replacement(&self.name, &directory.join("_data"))?;
-        self.worker.volume_users.run_if_unused(&self.name, || match &replacement {
-            Some(replacement) => replacement.commit(),
-            None => {
-                Ok(renameat_with(CWD, directory.join("_data"), CWD, self.data_dir(), RenameFlags::EXCHANGE)?)
-            }
-        })?;
-        File::open(&directory)?.sync_all()?;
-        move_to_removed(self.worker.volumes_dir(), &directory)
     }
 }
 

@@ -78,7 +78,9 @@ impl Job {
             Point::UndoReplace(request) => self.use_files(move |files| undo(files, &request)).await?,
             Point::Settle(name) => self.use_files(move |files| files.points().settle(&name)).await?,
             Point::Remove(name) => self.use_files(move |files| files.points().remove(&name)).await?,
-            Point::List(_) => reply.points = self.use_files(|files| files.points().list()).await?,
+            Point::List(_) => {
+                reply.points = self.use_files(|files| files.points().list_of_releases()).await?;
+            }
         }
         Ok(reply)
     }
@@ -226,7 +228,7 @@ impl Worker {
     }
 
     /// Blocks.
-    pub(super) fn expire_old_data(&self) {
+    fn expire_old_data(&self) {
         match expiry::expire(self.volumes_dir(), SystemTime::now()) {
             Ok(false) => {}
             Ok(true) => {

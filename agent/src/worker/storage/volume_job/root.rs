@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use anyhow::{Result, ensure};
 use tokio_util::sync::CancellationToken;
@@ -12,6 +13,7 @@ use wharf_proto::v1::CopiedVolume;
 
 use super::files::{JobFiles, NodePath};
 use crate::volumes::directory::DirectoryCopy;
+use crate::volumes::snapshots::Snapshots;
 use crate::worker::Worker;
 use crate::worker::storage::named_volumes::is_volume_name;
 
@@ -45,17 +47,22 @@ impl Worker {
         Ok(tokio::task::spawn_blocking(open).await??)
     }
 
-    /// Fails if the volume no longer has the directory `root`, so that files which were copied there are
-    /// lost.
+    /// Fails if the volume no longer has the directory `root`, or has been restored since `began`, so that files
+    /// which were copied there may be lost.
     pub(crate) async fn check_volume_root(
         self: &Arc<Self>,
         volume: &CopiedVolume,
         root: &File,
+        began: SystemTime,
     ) -> Result<()> {
         let identify = |directory: &File| directory.metadata().map(|found| (found.dev(), found.ino()));
         let present = self.open_volume_root(volume, /* creates */ false).await.ok();
         let is_same = present.map(|present| identify(&present)).transpose()? == Some(identify(root)?);
-        ensure!(is_same, "it was moved, restored or removed during the copy; copy the files again");
+        let points = Snapshots::of(self.volumes_dir(), &volume.name).points();
+        ensure!(
+            is_same && !points.has_returned_since(began),
+            "it was moved, restored or removed during the copy; copy the files again"
+        );
         self.refresh_volumes().await;
         Ok(())
     }

@@ -43,10 +43,10 @@ impl Worker {
         let path = remove_dots(Path::new(OsStr::from_bytes(path)));
         match &request.origin {
             Some(Origin::Snapshot(name)) => {
-                let snapshots = Snapshots::of(self.volumes_dir(), &volume.name);
-                let (name, is_project_copy) = (name.clone(), volume.is_project_copy);
-                let open = move || open_data(&snapshots.find_data(&name)?, is_project_copy);
-                Ok((spawn_blocking(open).await??, Temporary(None)))
+                let (volumes, volume, name) = (self.volumes_dir().to_owned(), volume.clone(), name.clone());
+                let (root, copy) =
+                    spawn_blocking(move || open_snapshot(&volumes, &volume, &name, &path)).await??;
+                Ok((root, Temporary(Some(Box::new(copy)))))
             }
             Some(Origin::Backup(id)) => {
                 let repository = request.repository.as_ref().context("the request names no repository")?;
@@ -97,6 +97,28 @@ impl Worker {
         };
         Ok((spawn_blocking(open).await??, temporary))
     }
+}
+
+/// Opens a snapshot. Of one that is a point, this needs a temporary copy of `path`.
+fn open_snapshot(
+    volumes: &Path,
+    volume: &CopiedVolume,
+    name: &str,
+    path: &Path,
+) -> io::Result<(File, Option<IncomingVolume>)> {
+    let snapshots = Snapshots::of(volumes, &volume.name);
+    let store = snapshots.points();
+    let Some(point) = store.find_snapshot(name)? else {
+        return Ok((open_data(&snapshots.find_data(name)?, volume.is_project_copy)?, None));
+    };
+    let copy = IncomingVolume::create(volumes, &volume.name)?;
+    let data = copy.directory().join("_data");
+    store.export(
+        &point,
+        &Path::new(if volume.is_project_copy { CONTENT_NAME } else { "" }).join(path),
+        &data,
+    )?;
+    Ok((open_data(&data, volume.is_project_copy)?, Some(copy)))
 }
 
 fn open_data(data: &Path, is_project_copy: bool) -> io::Result<File> {

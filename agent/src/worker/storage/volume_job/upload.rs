@@ -7,6 +7,7 @@ use super::Job;
 use super::files::{JobFiles, Purpose};
 use crate::volumes::mirror::extras;
 use crate::volumes::restic::Restic;
+use crate::volumes::room::{check_not_filled, measure_directory};
 
 impl Job {
     /// Opens a repository. restic computes its key for half a second, so the first files are copied
@@ -70,7 +71,7 @@ impl Job {
         })
     }
 
-    /// Restores a backup into a new copy. The step `Replace` then makes it the volume's data.
+    /// Loads a backup as a point. The step `Replace` then returns to it.
     pub(super) async fn download(&self, id: &str) -> Result<()> {
         let restic = self.find_repository()?;
         let plan = restic.plan_download(id).await?;
@@ -79,7 +80,14 @@ impl Job {
         let is_sparse = plan.is_sparse;
         let cancelled = self.cancelled.clone();
         let directory = self.use_files(move |files| files.create_directory(bytes, Purpose::Restore)).await?;
-        restic.download(id, &plan, &directory).await?;
-        self.use_files(move |_| extras::restore(&directory, is_sparse, &cancelled)).await
+        if let Err(error) = restic.download(id, &plan, &directory).await {
+            // restic's last errors are about the files that it could not create, and name no cause.
+            let check = move |_: &mut JobFiles| {
+                check_not_filled(&directory, bytes.saturating_sub(measure_directory(&directory)))
+            };
+            return self.use_files(check).await.and(Err(error));
+        }
+        self.use_files(move |_| extras::restore(&directory, is_sparse, &cancelled)).await?;
+        self.use_files(JobFiles::load_download).await
     }
 }

@@ -1,10 +1,10 @@
-//! Copies and restores a volume that mounts a directory of the node. All methods block.
+//! Mounts and creates the directory of the node that a volume has. All methods block.
 //!
 //! Users and containers can change this directory, and the path to it. So all work goes through the volume's
 //! mount at `_data`, and follows no symbolic link. A restore replaces the entries of the directory, and not
 //! the directory itself, which shells and other mounts may refer to.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt;
@@ -13,15 +13,13 @@ use std::path::{Component, Path, PathBuf};
 use rustix::fs::{CWD, Mode, OFlags, mkdirat, openat};
 use rustix::io::Errno;
 use wharf_files::if_exists;
-use wharf_image::rootfs::file_copy::{FileHandle, measure_tree, visit_tree};
+use wharf_image::rootfs::file_copy::{FileHandle, visit_tree};
 use wharf_proto::project::CONTENT_NAME;
 
 use super::{JobFiles, NodePath};
-use crate::volumes::mirror::{Replica, Scanner};
-use crate::volumes::room::make_room;
 use crate::worker::storage::data_memory::identify_path;
 use crate::worker::storage::mounted_volumes::mount_without_links;
-use crate::worker::storage::named_volumes::{IncomingVolume, list_mounts_below};
+use crate::worker::storage::named_volumes::list_mounts_below;
 
 impl JobFiles {
     /// Makes sure that the volume's `_data` is the directory `path`.
@@ -80,63 +78,20 @@ impl JobFiles {
         })
     }
 
+    pub(super) fn is_in_place(&self) -> bool {
+        self.node_path.as_ref().is_some_and(|node_path| node_path.is_in_place)
+    }
+
     /// Returns where the `_data` of a snapshot or backup has the volume's files. A directory of a project has
     /// the same layout whether it is used in place or was uploaded, so each can get the backups of the other.
     pub(super) fn locate_files(&self, data: PathBuf) -> PathBuf {
-        let is_in_place = self.node_path.as_ref().is_some_and(|node_path| node_path.is_in_place);
-        if is_in_place { data.join(CONTENT_NAME) } else { data }
+        if self.is_in_place() { data.join(CONTENT_NAME) } else { data }
     }
 
-    /// Fails unless [`JobFiles::rewrite_node_path`] can use the `_data` of a snapshot or backup.
-    pub(super) fn check_rewrite(&self, source: &Path) -> io::Result<()> {
-        if !self.locate_files(source.to_owned()).symlink_metadata().is_ok_and(|found| found.is_dir()) {
-            return Err(io::Error::other("the restored data is not from a directory of a project"));
-        }
-        let data = self.find_data()?;
+    /// Fails if a mount within the directory of the node prevents a restore.
+    pub(super) fn check_no_inner_mounts(&self) -> io::Result<()> {
         let Some(node_path) = &self.node_path else { return Ok(()) };
-        check_no_inner_mounts(Path::new(&node_path.path), &data)
-    }
-
-    /// Copies the present files to a new snapshot.
-    pub(super) fn save_node_path(&self, snapshot: &str) -> io::Result<()> {
-        let source = self.find_data()?;
-        let copy = IncomingVolume::create(self.worker.volumes_dir(), &self.name)?;
-        make_room(self.worker.volumes_dir(), measure(&source)?)?;
-        self.copy_tree(source, self.locate_files(copy.directory().join("_data")))?;
-        copy.sync()?;
-        self.snapshots().add(snapshot, copy.directory()).map(drop)
-    }
-
-    /// Replaces all files by those in the `_data` of a snapshot or backup. After an error, the directory may
-    /// have only a part of them.
-    pub(super) fn rewrite_node_path(&self, source: &Path) -> io::Result<()> {
-        self.check_rewrite(source)?;
-        // The work is too long for this lock. The hold of the restore keeps new tasks away.
-        self.worker.volume_users.run_if_unused(&self.name, || Ok(()))?;
-        let data = self.data_dir();
-        for entry in fs::read_dir(&data)? {
-            let entry = entry?;
-            // Neither function follows a link, even if an entry is replaced meanwhile.
-            if entry.file_type()?.is_dir() {
-                fs::remove_dir_all(entry.path())?;
-            } else {
-                fs::remove_file(entry.path())?;
-            }
-        }
-        self.copy_tree(self.locate_files(source.to_owned()), data.clone())?;
-        nix::unistd::syncfs(File::open(&data)?)?;
-        let Some(node_path) = &self.node_path else { return Ok(()) };
-        self.worker.remember_restore(Path::new(&node_path.path))
-    }
-
-    /// Copies a directory into an empty one, and verifies the copy.
-    fn copy_tree(&self, source: PathBuf, target: PathBuf) -> io::Result<()> {
-        let bytes = measure(&source)?;
-        self.progress.expect_bytes(bytes);
-        let mut replica = Replica::create(target)?;
-        let mut scanner = Scanner::new(source, bytes, self.cancelled.clone());
-        let round = scanner.scan(&mut replica, /* is_last */ true)?;
-        replica.finish(&round.digest)
+        check_no_inner_mounts(Path::new(&node_path.path), &self.find_data()?)
     }
 }
 
@@ -176,11 +131,6 @@ fn check_no_inner_mounts(path: &Path, data: &Path) -> io::Result<()> {
         }
     }
     Ok(())
-}
-
-fn measure(directory: &Path) -> io::Result<u64> {
-    let root = FileHandle::open_local(directory, /* follow */ false)?;
-    Ok(measure_tree(root).map_err(io::Error::other)?.bytes)
 }
 
 #[cfg(test)]

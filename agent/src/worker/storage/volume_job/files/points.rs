@@ -11,8 +11,10 @@ use wharf_files::if_exists;
 use wharf_proto::v1::{EstimatePoint, PointEstimate, PointReturn, StoredPoint, VolumeReply};
 
 use super::{JobFiles, can_clone, no_copy_error};
-use crate::volumes::points::{self, Draft, Keeping, Live, Return, Store};
+use crate::volumes::points::{self, Draft, Keeping, Live, Return, Store, WHOLE_VOLUME};
+use crate::volumes::quota::{self, QuotaError};
 use crate::volumes::removed::list_mounts_below;
+use crate::volumes::standby::find_unit;
 
 impl JobFiles {
     pub(in crate::worker) fn points(&self) -> Store {
@@ -46,7 +48,7 @@ impl JobFiles {
         self.open_live()
     }
 
-    fn open_live(&self) -> io::Result<Live> {
+    pub(super) fn open_live(&self) -> io::Result<Live> {
         let volumes = self.worker.volumes_dir();
         fs::create_dir_all(volumes)?;
         if let Some(path) = self.find_overlap() {
@@ -78,6 +80,8 @@ impl JobFiles {
         live.can_clone = can_clone(&live.root(), volumes);
         // No file can be renamed across the border of a quota.
         live.can_move &= !self.has_limit;
+        live.keeps_deleted = self.find_bind_source().is_none() && find_unit(volumes, &self.name).is_some();
+        live.is_in_place = self.is_in_place();
         Ok(live)
     }
 
@@ -155,18 +159,35 @@ impl JobFiles {
         PointReturn { point, previous }: &PointReturn,
         work: fn(&Return<'_>, &str) -> io::Result<()>,
     ) -> io::Result<()> {
-        if self.find_bind_source().is_none() {
-            self.worker.standbys.check_writable(&self.name)?;
-            // The work is too long for this lock. The release and the mark of the return keep new tasks away.
+        self.change_data(|| self.use_return(point, |returning| work(returning, previous)))
+    }
+
+    /// Runs work that replaces files of the data.
+    pub(super) fn change_data(&self, rewrite: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        if self.find_bind_source().is_some() {
+            rewrite()?;
+        } else {
+            // The work is too long for this lock. The leader and the mark of the return keep new tasks away.
             self.worker.volume_users.run_if_unused(&self.name, || Ok(()))?;
+            // If the limit stays, the rewrite may still fit.
+            let _ = self.lift_limit();
+            self.worker.standbys.run_rewrite(&self.name, rewrite)?;
         }
-        self.use_return(point, |returning| work(returning, previous))?;
         match &self.node_path {
             Some(node_path) if Path::new(&node_path.path).exists() => {
                 self.worker.remember_restore(Path::new(&node_path.path))
             }
             _ => Ok(()),
         }
+    }
+
+    /// Lifts the size limit until the next task sets it. An undo could not bring back data that exceeds it.
+    pub(super) fn lift_limit(&self) -> Result<(), QuotaError> {
+        let is_plain = self.node_path.is_none() && find_unit(self.worker.volumes_dir(), &self.name).is_none();
+        if self.has_limit && is_plain && self.data_dir().is_dir() {
+            quota::apply_limit(&self.data_dir(), /* bytes */ 1 << 60)?;
+        }
+        Ok(())
     }
 
     /// Returns the relative path at which a backup has the files of a point.
@@ -196,7 +217,7 @@ fn describe_volume(data: &Path, mounts: &[PathBuf]) -> String {
     let inner = mounts.iter().filter_map(|mount| mount.strip_prefix(data).ok());
     let inner = BTreeSet::from_iter(inner.filter(|path| !path.as_os_str().is_empty()));
     let mounts = inner.iter().map(|path| format!("a mount at {}", path.display()));
-    Vec::from_iter(["the volume".to_owned()].into_iter().chain(mounts)).join(", ")
+    Vec::from_iter([WHOLE_VOLUME.to_owned()].into_iter().chain(mounts)).join(", ")
 }
 
 fn describe_overlap(path: &Path) -> io::Error {

@@ -51,7 +51,7 @@ impl JobFiles {
         copy.rename_for_backup()?;
         let directory = copy.directory().to_owned();
         // The backup of a directory in place always needs a copy.
-        let is_in_place = self.node_path.as_ref().is_some_and(|node_path| node_path.is_in_place);
+        let is_in_place = self.is_in_place();
         let layout = Layout {
             alternative: if is_in_place { "" } else { "; a backup with \"programs: run\" needs no copy" },
             has_inner_mounts: list_mounts_below(&data)?.iter().any(|mount| *mount != data),
