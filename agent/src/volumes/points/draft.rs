@@ -98,7 +98,8 @@ impl Draft {
         Ok(self.files.bytes)
     }
 
-    /// After the last round: stores the point. That of a release is needed, and gets the reserve for its return.
+    /// After the last round: stores the point. That of a release is needed, and gets the reserve for its
+    /// return.
     pub(crate) fn keep(&mut self, name: &str) -> io::Result<StoredPoint> {
         let Draft { live, files, entries, last_round } = self;
         let examined =

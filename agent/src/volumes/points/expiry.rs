@@ -33,8 +33,8 @@ fn is_older(created: u64, age: Duration, now: SystemTime) -> bool {
     Duration::from_millis(to_timestamp(now).0.saturating_sub(created)) >= age
 }
 
-/// Removes the old snapshots of a volume's restores, and returns whether there were any. `delete_removed_data`
-/// deletes the files of those that are directories.
+/// Removes the old snapshots of a volume's restores, and returns whether there were any.
+/// `delete_removed_data` deletes the files of those that are directories.
 pub(crate) fn expire_snapshots(volumes: &Path, volume: &str, now: SystemTime) -> io::Result<bool> {
     let snapshots = Snapshots::of(volumes, volume);
     let mut has_expired = false;
@@ -48,7 +48,8 @@ pub(crate) fn expire_snapshots(volumes: &Path, volume: &str, now: SystemTime) ->
     Ok(has_expired)
 }
 
-/// Removes what has expired, and the files that a killed agent has left. Returns whether a snapshot has expired.
+/// Removes what has expired, and the files that a killed agent has left. Returns whether a snapshot has
+/// expired.
 pub(crate) fn expire(volumes: &Path, now: SystemTime) -> io::Result<bool> {
     let mut has_expired = false;
     for volume in Snapshots::list_volumes(volumes)? {

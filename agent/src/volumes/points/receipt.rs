@@ -1,5 +1,5 @@
-//! Remembers which versions of the live files the latest confirmed backup has. A point needs no copy of a file
-//! that still has such a version.
+//! Remembers which versions of the live files the latest confirmed backup has. A point needs no copy of a
+//! file that still has such a version.
 
 use std::collections::HashMap;
 use std::fs::File;

@@ -94,8 +94,9 @@ impl<'a> Restore<'a> {
         step.set_aside_and_replace(&self.previous)
     }
 
-    /// Does the same for a volume without the directory `data`, which leaves no snapshot. The files are written
-    /// to the empty directory `scratch`, because a crash must not leave a part of them as the volume's data.
+    /// Does the same for a volume without the directory `data`, which leaves no snapshot. The files are
+    /// written to the empty directory `scratch`, because a crash must not leave a part of them as the
+    /// volume's data.
     pub(crate) fn create(&self, scratch: &Path, data: &Path) -> io::Result<()> {
         self.check_is_loaded()?;
         let point = self.store.read(&self.loaded)?;
@@ -132,7 +133,8 @@ impl<'a> Restore<'a> {
         self.store.discard(&self.loaded)
     }
 
-    /// Gives the data its previous files, however far [`Restore::apply`] has got. [`Restore::discard`] follows.
+    /// Gives the data its previous files, however far [`Restore::apply`] has got. [`Restore::discard`]
+    /// follows.
     pub(crate) fn undo(&self, live: &Live) -> io::Result<()> {
         Return { store: self.store, live, point: &self.loaded }.undo(&self.previous)
     }

@@ -3,9 +3,9 @@
 //! A return first *sets the present data aside* as a point of its own. It then rewrites the files that
 //! differ. Its undo is a rewrite with that other point.
 //!
-//! A failed migration may have filled the disk, so a return can do without space. A file that goes gets only a
-//! *vacancy* in the store: a number without a file. The rewrite moves the file there. On a full disk, it also
-//! moves the copies of the point into the data. That leaves vacancies, which the undo fills in the same way.
+//! A failed migration may have filled the disk, so a return can do without space. A file that goes gets
+//! only a *vacancy* in the store: a number without a file. The rewrite moves the file there. On a full disk,
+//! it also moves the point's copies into the data. That leaves vacancies, which the undo fills likewise.
 
 mod clearing;
 
@@ -214,8 +214,8 @@ impl Return<'_> {
             .or_else(|_| check_room(volumes, bytes, self.store.measure_reserve(self.point)))
     }
 
-    /// Adds the lacking files to the point, if they have the right content below `prefix` in `directory`. That
-    /// is on the disk of the store, and has untrusted files from a backup.
+    /// Adds the lacking files to the point, if they have the right content below `prefix` in `directory`.
+    /// That is on the disk of the store, and has untrusted files from a backup.
     pub(crate) fn supply(&self, lack: &Lack, directory: &Path, prefix: &Path) -> io::Result<()> {
         let Return { store, live, .. } = *self;
         let _returning = store.locks.returning.lock();
@@ -420,8 +420,8 @@ impl Return<'_> {
         }
     }
 
-    /// Finds the changes that give the data the files of `point`. `other` is the other point of the return. It
-    /// has further sources, and vacancies for the files that go.
+    /// Finds the changes that give the data the files of `point`. `other` is the other point of the return.
+    /// It has further sources, and vacancies for the files that go.
     fn plan(&self, point: &Manifest, other: &[Entry]) -> io::Result<Rewrite> {
         let Return { store, live, .. } = *self;
         let mut known = Known::load(store)?;
@@ -532,7 +532,8 @@ impl Return<'_> {
         let entries = select_entries(&point.entries, path);
         let contents = entries.iter().filter_map(|entry| entry.content.as_ref());
         make_room(&store.volumes, contents.map(|content| content.bytes).sum())?;
-        // The files are checked after they were copied, because those without a copy are read in the live data.
+        // The files are checked after they were copied, because those without a copy are read in the live
+        // data.
         let mut rewrite = Rewrite::default();
         Rewrite::default().apply(&entries, target, &live.cancelled)?;
         let copies = File::open(target)?;

@@ -90,8 +90,8 @@ impl Store {
         self.find_snapshot(name)?.map_or(Ok(false), |point| self.discard(&point).map(|()| true))
     }
 
-    /// Copies `path` of a point, with its parents, to the new directory `target` on the disk of the store. That
-    /// has the layout of a backup's `_data`.
+    /// Copies `path` of a point, with its parents, to the new directory `target` on the disk of the store.
+    /// That has the layout of a backup's `_data`.
     pub(crate) fn export(&self, point: &str, path: &Path, target: &Path) -> io::Result<()> {
         let Manifest { entries, .. } = change_layout(self.read(point)?, /* is_in_place */ false)?;
         // The reader follows links, which can lead to any other file.
@@ -102,8 +102,8 @@ impl Store {
         self.write_files(&entries, target, &mut |_| false)
     }
 
-    /// Writes entries to an empty directory on the disk of the store. `may_move` says which of the store's files
-    /// can leave it for that.
+    /// Writes entries to an empty directory on the disk of the store. `may_move` says which of the store's
+    /// files can leave it for that.
     pub(super) fn write_files(
         &self,
         entries: &[Entry],

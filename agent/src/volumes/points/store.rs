@@ -1,7 +1,8 @@
 //! The directory with the points of one volume or path, `VOLUMES/.points/KEY`:
 //!
 //! * `NAME.point`: a manifest. `roles` has the names of those that no release owns
-//! * `NAME.needed`: exists while an unfinished release needs that point. Its space is the reserve for the return
+//! * `NAME.needed`: exists while an unfinished release needs that point. Its space is the reserve for the
+//!   return
 //! * `files`: the copies of all points, by their numbers
 //! * `backup`: a manifest without a point, with the versions of the files in the latest backup
 //! * `hashes`: a manifest without a point, with the hashes that the last return has computed

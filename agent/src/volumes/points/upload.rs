@@ -1,7 +1,7 @@
 //! Presents the draft of a point to restic, which uploads it as a backup. All methods block.
 //!
-//! 1. The rounds of the draft copy only the files that change. The others are *streamed*: restic reads them in
-//!    the live directory.
+//! 1. The rounds of the draft copy only the files that change. The others are *streamed*: restic reads them
+//!    in the live directory.
 //! 2. The `stage` has all directories, and the copies under their names. After the last round, while the
 //!    programs still wait, it is mounted above the live directory (`view`).
 //! 3. The programs continue, and restic reads the view.

@@ -1,8 +1,8 @@
 //! Makes room for the files that a return takes from the backup.
 //!
-//! A point leaves files in a backup because the disk is tight. So the disk may not hold both the version that a
-//! migration has left and the one that returns. The migrated files can then be *cleared* away, at the price of
-//! the undo. The leader allows that only for data that has no confirmed write.
+//! A point leaves files in a backup because the disk is tight. So the disk may not hold both the version that
+//! a migration has left and the one that returns. The migrated files can then be *cleared* away, at the price
+//! of the undo. The leader allows that only for data that has no confirmed write.
 
 use std::cmp::Reverse;
 use std::collections::HashSet;
@@ -65,7 +65,8 @@ impl Return<'_> {
         Ok(syncfs(live.directory())?)
     }
 
-    /// Returns the files that go and are the source of no other, with the space that each frees for the store.
+    /// Returns the files that go and are the source of no other, with the space that each frees for the
+    /// store.
     fn list_clearable(&self) -> io::Result<Vec<(Bytes, u64)>> {
         let Return { store, live, .. } = *self;
         let mut files = Vec::new();

@@ -99,8 +99,8 @@ impl<'a> Trial<'a> {
         store.remove("r2")
     }
 
-    /// Runs steps with a fault, and returns whether they have got as far. No task may start on mixed files, and
-    /// each listed snapshot must be whole.
+    /// Runs steps with a fault, and returns whether they have got as far. No task may start on mixed files,
+    /// and each listed snapshot must be whole.
     fn interrupt(&self, fault: Fault, steps: fn(&Self) -> io::Result<()>, goal: &Files) -> bool {
         let (result, has_failed) = inject(fault, || steps(self));
         assert!(has_failed || result.is_ok(), "{result:?}");

@@ -1,5 +1,5 @@
-//! Random migrations on disks from roomy to full. Each ends with exactly the earlier tree, unless its point was
-//! refused.
+//! Random migrations on disks from roomy to full. Each ends with exactly the earlier tree, unless its point
+//! was refused.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;

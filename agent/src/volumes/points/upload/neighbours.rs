@@ -1,5 +1,5 @@
-//! Chooses the files that a repeated backup copies as a precaution: the neighbours of a table that was written
-//! are likely to be next. The functions are pure.
+//! Chooses the files that a repeated backup copies as a precaution: the neighbours of a table that was
+//! written are likely to be next. The functions are pure.
 
 use std::collections::{HashMap, HashSet};
 

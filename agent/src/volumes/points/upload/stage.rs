@@ -1,5 +1,5 @@
-//! Directory with the entries of a draft under their names, except for the streamed files. A regular file is a
-//! hard link to its copy in the store, whose own attributes mean nothing to a point.
+//! Directory with the entries of a draft under their names, except for the streamed files. A regular file is
+//! a hard link to its copy in the store, whose own attributes mean nothing to a point.
 
 use std::collections::{HashMap, HashSet};
 use std::fs::File;

@@ -1,9 +1,9 @@
 //! The disk operations of a volume job: a move, snapshot, backup or restore that the leader drives step by
 //! step. All methods block.
 //!
-//! A move builds a *copy* in a temporary directory beside the volumes. A `Scanner` reads the source and produces
-//! updates, in rounds, and a `Replica` on the other node applies them to the copy. A copy that is not used is
-//! deleted with the job. Snapshots, backups and restores work with points (`volumes::points`).
+//! A move builds a *copy* in a temporary directory beside the volumes. A `Scanner` reads the source and
+//! produces updates, in rounds, and a `Replica` on the other node applies them to the copy. A copy that is
+//! not used is deleted with the job. Snapshots, backups and restores work with points (`volumes::points`).
 //!
 //! The data of a volume, a snapshot or a copy is in its subdirectory `_data`. A volume with a *standby* is
 //! replicated to a second node, and its `_data` is a mount of a separate file system.

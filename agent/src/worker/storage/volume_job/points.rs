@@ -212,7 +212,8 @@ impl Worker {
         Ok(tokio::task::spawn_blocking(extract).await??)
     }
 
-    /// Removes expired points and snapshots of restores, and completes older points, now and then. Never returns.
+    /// Removes expired points and snapshots of restores, and completes older points, now and then. Never
+    /// returns.
     pub(in crate::worker) async fn expire_points(self: Arc<Self>) {
         loop {
             let worker = self.clone();

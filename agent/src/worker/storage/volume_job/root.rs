@@ -47,8 +47,8 @@ impl Worker {
         Ok(tokio::task::spawn_blocking(open).await??)
     }
 
-    /// Fails if the volume no longer has the directory `root`, or has been restored since `began`, so that files
-    /// which were copied there may be lost.
+    /// Fails if the volume no longer has the directory `root`, or has been restored since `began`, so that
+    /// files which were copied there may be lost.
     pub(crate) async fn check_volume_root(
         self: &Arc<Self>,
         volume: &CopiedVolume,

@@ -99,8 +99,8 @@ async fn insist(job: &Job, point: &RestorePoint, step: point_step::Step) -> Resu
     let may_clear = point.is_automatic() && matches!(step, point_step::Step::Replace(_));
     let step = wrap(step);
     loop {
-        // With a repository, a node may give up migrated files for the room to download the earlier ones. Only
-        // the data of an automatic return is certain to have no confirmed write.
+        // With a repository, a node may give up migrated files for the room to download the earlier ones.
+        // Only the data of an automatic return is certain to have no confirmed write.
         let opened = if may_clear {
             open_with_repositories(job, point).await
         } else {

@@ -52,8 +52,8 @@ enum Keeping {
     },
 }
 
-/// Returns whether unchanged files should stay in a backup. Copies make a return faster, so they are preferred
-/// while those of all data of the node, `node_bytes`, leave half of its room to the migration.
+/// Returns whether unchanged files should stay in a backup. Copies make a return faster, so they are
+/// preferred while those of all data of the node, `node_bytes`, leave half of its room to the migration.
 fn prefers_backup(estimate: &PointEstimate, node_bytes: u64) -> bool {
     match estimate.room {
         Some(room) => estimate.needed_bytes > 0 && node_bytes > room / 2,

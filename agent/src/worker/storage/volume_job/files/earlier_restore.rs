@@ -1,7 +1,7 @@
 //! Ends a restore that an agent of feature level 9 or earlier has begun. All methods block.
 //!
-//! Its data waits in `VOLUME/restored`. The file `VOLUME/restore` has its phase, and the name of the directory
-//! snapshot with the previous data.
+//! Its data waits in `VOLUME/restored`. The file `VOLUME/restore` has its phase, and the name of the
+//! directory snapshot with the previous data.
 
 use std::fs;
 use std::io;
@@ -24,8 +24,8 @@ const REWRITING: &str = "rewriting";
 const DONE: &str = "done";
 
 impl JobFiles {
-    /// Returns true if the restore `snapshot` is such a restore, and is finished. One that has changed nothing
-    /// yet becomes an ordinary one.
+    /// Returns true if the restore `snapshot` is such a restore, and is finished. One that has changed
+    /// nothing yet becomes an ordinary one.
     pub(super) fn continue_earlier_restore(&self, snapshot: &str) -> io::Result<bool> {
         let Some(phase) = self.read_phase(snapshot)? else { return Ok(false) };
         if phase == DONE {

@@ -174,8 +174,8 @@ impl JobFiles {
         Ok(scratch)
     }
 
-    /// Moves the data to a directory that can have a size limit, if it needs one. The error of its tasks advises
-    /// a restore for that.
+    /// Moves the data to a directory that can have a size limit, if it needs one. The error of its tasks
+    /// advises a restore for that.
     fn prepare_for_limit(&self) -> io::Result<()> {
         if !matches!(self.lift_limit(), Err(QuotaError::CreatedWithoutLimit)) {
             return Ok(());

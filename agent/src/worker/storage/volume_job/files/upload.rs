@@ -23,8 +23,8 @@ pub(in crate::worker) struct Source {
 }
 
 impl JobFiles {
-    /// Makes the next rounds those of a backup, and takes the first one. Returns the size of its changes, or 0 if
-    /// it has failed.
+    /// Makes the next rounds those of a backup, and takes the first one. Returns the size of its changes, or
+    /// 0 if it has failed.
     pub(in crate::worker) fn begin_upload(&mut self, allowance: u64) -> io::Result<u64> {
         self.allowance = Some(allowance);
         // The leader's own round reports a lasting error. A task may still be creating the volume.
