@@ -536,7 +536,7 @@ impl RolloutWatcher<'_> {
             self.services.values().filter_map(|service| self.before.find_automatic_rollback(service));
         let is_rolling_back = rollbacks.any(|state| state == RolloutState::RollingBack);
         let has_failed_release = verdicts.find_failure().is_some();
-        is_done &= verdicts.find_point_step().is_none() && !verdicts.awaits_returned_data();
+        is_done &= verdicts.find_point_step().is_none() && !verdicts.awaits_point();
         if failures.is_empty() || is_rolling_back || has_failed_release {
             self.failed_services.clear();
             return Ok(is_done && failures.is_empty() && !has_failed_release);

@@ -376,6 +376,9 @@ pub struct Run {
     /// Do not start the dependencies
     #[arg(long)]
     pub no_deps: bool,
+    /// Take no restore point before the command gets another image than its service has
+    #[arg(long)]
+    pub no_restore_point: bool,
     /// Name of the container, which becomes run/NAME
     #[arg(long, value_name = "NAME")]
     pub name: Option<String>,

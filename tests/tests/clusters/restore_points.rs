@@ -170,3 +170,89 @@ fn a_stack_returns_with_its_data() {
     expect_parts(&cluster.run_line(&update), &["no restore point for wiki_rows, wiki_uploads"]);
     assert_eq!(wiki.read("/etc/version"), "4\n");
 }
+
+/// Each version of the application appends its number to the rows of a database that `depends_on` omits.
+const BUILT_STACK: &str = r#"name: shop
+x-base: &base {init: true, restart: always, stop_signal: SIGKILL, deploy: {update_config: {monitor: 1s}}}
+services:
+  db: {<<: *base, image: IMAGE, command: [nc, -ll, -p, '5432', -e, sh, -c, 'head -n 1 >>/data/rows'], volumes: ['rows:/data']}
+  app:
+    <<: *base
+    build: .
+    image: REGISTRY/shop
+    command: [sh, -c, 'cat /version >>/cache/starts; exec sleep 1h']
+    volumes: ['cache:/cache']
+volumes: {rows: , cache: {x-wharf-restore-point: false}}
+"#;
+
+#[test]
+fn builds_runs_and_removed_stacks_return_with_an_undeclared_database() {
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
+    let image = import_busybox(&cluster, "1");
+    let stack = BUILT_STACK.replace("IMAGE", &image).replace("REGISTRY", &cluster.registry_address());
+    let file = cluster.write_file("compose.yaml", &stack);
+    let compose = |words: &str| cluster.run_line(&format!("compose -f {file} {words}"));
+    let build = |version: u32| {
+        cluster.write_file("Dockerfile", &format!("FROM {image}\nRUN echo {version} >/version\n"));
+        compose("build");
+    };
+    let migration = "until nc db 5432 </version; do sleep 1; done";
+    let migrate = || cluster.run_ok(&["exec", "shop/app", "sh", "-c", migration]);
+    let read =
+        || ["db cat /data/rows", "app cat /version"].map(|own| cluster.run_line(&format!("exec shop/{own}")));
+    let undo = || cluster.run_line("rollout undo shop --with-data --yes --accept-loss");
+
+    build(1);
+    compose("up -d --wait");
+    migrate();
+    cluster.wait_for_output("volume inspect shop_cache", &["\"is_written\": true"]);
+    cluster.wait_for_output("volume inspect shop_rows", &["\"is_written\": true"]);
+    build(2);
+    cluster.run_ok(&["compose", "-f", &file, "run", "--rm", "app", "sh", "-c", migration]);
+    assert_eq!(read(), ["1\n2\n", "1\n"]);
+    cluster.expect_refusal("rollout undo shop --with-data --yes", "lacks shop_cache");
+    expect_parts(&undo(), &["replaces the data of shop_rows", "writes by db"]);
+    assert_eq!(read(), ["1\n", "1\n"]);
+
+    for (version, is_removed) in [(3, false), (4, true)] {
+        if is_removed {
+            compose("down");
+        }
+        build(version);
+        compose("up -d --wait");
+        migrate();
+        assert_eq!(read(), [format!("1\n{version}\n"), format!("{version}\n")]);
+        undo();
+        assert_eq!(read(), ["1\n", "1\n"]);
+    }
+}
+
+#[test]
+fn a_crash_after_a_finished_rollback_is_not_blamed_on_the_data_first() {
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
+    let first = import_busybox(&cluster, "1");
+    let format_apply = |image: &str| {
+        let stack = format!(
+            "name: shop
+services:
+  db: {{image: '{first}', command: [sh, -c, 'echo row >>/data/rows; exec sleep 1h'], stop_signal: SIGKILL, volumes: ['rows:/data']}}
+  web:
+    image: '{image}'
+    command: [sh, -c, 'grep -q 1 /etc/version || exit 1; until [ -e /broken ]; do sleep 0.2; done; exit 7']
+    restart: always
+    stop_signal: SIGKILL
+    depends_on: [db]
+    deploy: {{replicas: 2, update_config: {{order: start-first}}}}
+volumes: {{rows: }}
+"
+        );
+        format!("apply --yes -f {}", cluster.write_file("stack.yaml", &stack))
+    };
+    cluster.run_line(&format_apply(&first));
+    cluster.expect_refusal(&format_apply(&import_busybox(&cluster, "2")), "is rolled back");
+    cluster.run_line("exec shop/web touch /broken");
+    let status =
+        cluster.wait_for_exit("status shop", 1, &["shop/web keeps failing", "Only if the log shows"]);
+    let failure = status.split_once("shop/web keeps failing").unwrap().1;
+    assert!(failure.find("wharf logs").unwrap() < failure.find("--with-data").unwrap(), "{status}");
+}

@@ -107,6 +107,8 @@ impl<'a> Verdicts<'a> {
                 for change in release.services.iter().filter(|change| is_selected(&change.name)) {
                     let has_started = matches!(change.progress(), Some(Progress::Started | Progress::Done));
                     is_concerned |= !(has_failed && (has_started || change.superseded));
+                    is_concerned |= change.action == "configure"
+                        && release.point.as_ref().is_some_and(|point| point.has_failed);
                     if matches!(change.action.as_str(), "create" | "update") {
                         verdicts.changes.insert(change.name.as_str(), (release, change));
                     }
@@ -131,11 +133,12 @@ impl<'a> Verdicts<'a> {
         open.find_map(|release| release.point.as_ref()?.describe_step(release.data_return.is_some()))
     }
 
-    /// Returns whether a return that changes no service has yet to start them on the earlier data. No
-    /// verdict on a service would show that.
-    pub(super) fn awaits_returned_data(&self) -> bool {
+    /// Returns whether a release that replaces no task still takes the steps of its restore point. No verdict
+    /// on a service would show that.
+    pub(super) fn awaits_point(&self) -> bool {
         self.releases.iter().any(|(_, release)| {
-            release.services.is_empty() && release.point.as_ref().is_some_and(|point| !point.step.is_empty())
+            release.services.iter().all(|change| change.action == "configure")
+                && release.point.as_ref().is_some_and(|point| !point.step.is_empty())
         })
     }
 

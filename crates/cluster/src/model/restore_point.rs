@@ -33,6 +33,9 @@ pub const POINT_LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600);
 /// volume out.
 pub const RESTORE_POINT_LABEL: &str = "wharf.restore-point";
 
+/// Label of a service. A new value takes a point, as before a single run of the service with another image.
+pub const POINT_REQUEST_LABEL: &str = "wharf.restore-point.request";
+
 /// Restore point of a release.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

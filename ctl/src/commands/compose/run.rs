@@ -2,8 +2,8 @@
 //!
 //! A run takes its settings from the service in the cluster, while Docker Compose takes them from the files.
 //! So a service that does not run gets the settings of the files first, without replicas. If one runs with
-//! another image, only the run gets the new one. Other differences cause an error: a migration must not
-//! silently be that of the old version.
+//! another image, only the run gets the new one, after a restore point. Other differences cause an error: a
+//! migration must not silently be that of the old version.
 
 use super::{
     Invocation, get_short_name,
@@ -11,7 +11,7 @@ use super::{
     parse_line, up,
 };
 use crate::{
-    cli::{Command, compose::Run},
+    cli::{Apply, Command, compose::Run},
     failure::{Failure, Result},
     output::advise_wharf,
     steps::{
@@ -21,15 +21,19 @@ use crate::{
     },
 };
 use std::{collections::BTreeSet, net::IpAddr};
-use wharf_cluster::keywords::Keyword;
+use wharf_cluster::{keywords::Keyword, model::POINT_REQUEST_LABEL};
 use wharf_compose::{Port, Project};
-use wharf_proto::{plans::has_changes, v1::service_spec::Mode};
+use wharf_proto::{
+    plans::has_changes,
+    v1::{Service, service_spec::Mode},
+};
 use wharf_units::CommandLine;
 
 pub(super) async fn run(invocation: Invocation<'_>, args: &Run) -> Result<()> {
     invocation.reject_dry_run()?;
     let (name, _) = args.program.split_words();
-    let options = up::create_options(invocation, &args.images);
+    let options =
+        Apply { no_restore_point: args.no_restore_point, ..up::create_options(invocation, &args.images) };
     let mut change =
         up::begin(invocation, &options, &[name.to_owned()], args.no_deps, args.remove_orphans).await?;
     let (line, operands) = translate(&change.stack.project, args)?;
@@ -50,6 +54,17 @@ pub(super) async fn run(invocation: Invocation<'_>, args: &Run) -> Result<()> {
         run.service_image = image;
     }
     invocation.run_command(&line, command).await
+}
+
+/// Makes the change take a restore point for a service that keeps its `present` image.
+fn request_point(change: &mut Change<'_>, name: &str, present: &Service, version: u64) {
+    let Some(wanted) = change.stack.spec.services.get_mut(name) else { return };
+    wanted.labels.insert(POINT_REQUEST_LABEL.to_owned(), format!("after-version-{version}"));
+    let running = present.spec.as_ref().and_then(|spec| spec.template.as_ref()?.container.as_ref());
+    let container = wanted.template.as_mut().and_then(|template| template.container.as_mut());
+    if let Some((container, running)) = container.zip(running) {
+        container.image.clone_from(&running.image);
+    }
 }
 
 /// Makes the change give the service the settings of the files, without starting or replacing its tasks.
@@ -74,7 +89,9 @@ async fn prepare_service(
             return Ok(None);
         }
         let has_only_new_image = planned.is_some_and(|planned| {
-            !planned.settings.is_empty() && planned.settings.iter().all(|other| other.setting == "image")
+            let others =
+                planned.settings.iter().filter(|other| !other.setting.ends_with(POINT_REQUEST_LABEL));
+            Vec::from_iter(others.map(|other| other.setting.as_str())) == ["image"]
         });
         // A new major version of a database must not open the data without the question and the restore
         // point.
@@ -86,7 +103,12 @@ async fn prepare_service(
         if runs && has_only_new_image && !is_risky && image.is_some() {
             invocation.client.check_one_off_image_level().await?;
             eprintln!("note: the run has the new image of {name}, which keeps its own until the next up");
-            change.leave_out(&BTreeSet::from([name.to_owned()]));
+            // The run may be a migration, and is no release that would take a point.
+            if plan.point.as_ref().is_some_and(|point| !point.data.is_empty()) {
+                request_point(change, name, present, plan.version);
+            } else {
+                change.leave_out(&BTreeSet::from([name.to_owned()]));
+            }
             return Ok(image);
         }
         if runs {

@@ -13,7 +13,8 @@ use crate::{
 };
 use std::collections::BTreeSet;
 
-fn is_old(state: &State) -> bool {
+/// Returns whether the cluster has the rules of feature level 9.
+pub(super) fn is_old(state: &State) -> bool {
     state.level() < Level::COMPLETE_POINTS
 }
 

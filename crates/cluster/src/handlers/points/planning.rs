@@ -10,9 +10,9 @@ use super::{
 use crate::{
     event::Event,
     model::{
-        DataId, FailureAction, Gap, HeldService, ImageParts, Mode, PointData, PointStep, Progress, Release,
-        ReleaseOrigin, ReleaseOutcome, RestorePoint, RestoredPoint, ReturnObstacle, Service, ServiceName,
-        ServiceSpec, Stack, has_same_digest,
+        DataId, FailureAction, Gap, HeldService, ImageParts, Mode, POINT_REQUEST_LABEL, PointData, PointStep,
+        Progress, Release, ReleaseOrigin, ReleaseOutcome, RestorePoint, RestoredPoint, ReturnObstacle,
+        Service, ServiceName, ServiceSpec, Stack, has_same_digest,
     },
     state::State,
 };
@@ -21,8 +21,11 @@ use std::collections::BTreeSet;
 /// Returns whether `events` may give a service of `stack` an image that asks for a point.
 pub(super) fn may_change_image(state: &State, stack: &str, events: &[Event]) -> bool {
     let is_updated = events.iter().any(|event| {
-        matches!(event, Event::ServiceUpdated { id, spec, rollout: Some(_), .. }
-            if state.service(*id).is_some_and(|own| is_renewed(state, &own.name, &own.spec, spec)))
+        let Event::ServiceUpdated { id, spec, rollout, .. } = event else { return false };
+        state.service(*id).is_some_and(|own| {
+            (rollout.is_some() || requests_point(state, &own.spec, spec))
+                && is_renewed(state, &own.name, &own.spec, spec)
+        })
     });
     let has_new_service = events.iter().any(|event| matches!(event, Event::ServiceCreated { .. }));
     is_updated || (has_new_service && !legacy::ignores_new_stack(state, stack))
@@ -30,7 +33,18 @@ pub(super) fn may_change_image(state: &State, stack: &str, events: &[Event]) -> 
 
 /// Returns whether the change of an existing service lets another image start on data.
 fn is_renewed(state: &State, name: &ServiceName, earlier: &ServiceSpec, wanted: &ServiceSpec) -> bool {
-    needs_point(state, earlier, wanted) || gains_data_of_other_image(state, name, earlier, wanted)
+    needs_point(state, earlier, wanted)
+        || gains_data_of_other_image(state, name, earlier, wanted)
+        || requests_point(state, earlier, wanted)
+}
+
+/// Returns whether a change asks for a point, because a single container is about to get another image.
+fn requests_point(state: &State, earlier: &ServiceSpec, wanted: &ServiceSpec) -> bool {
+    let request = wanted.labels.get(POINT_REQUEST_LABEL);
+    request.is_some()
+        && request != earlier.labels.get(POINT_REQUEST_LABEL)
+        && read_wish(wanted) != Some(false)
+        && !legacy::is_old(state)
 }
 
 /// Returns whether the image of `wanted` asks for a point after that of `earlier`.
