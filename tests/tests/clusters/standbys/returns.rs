@@ -49,5 +49,6 @@ fn a_standby_takes_over_with_the_result_of_a_return_and_never_with_a_part_of_it(
     wait_for("the standby takes over", TIMEOUT, || {
         trial.cluster.running_tasks("shop/db").iter().any(|task| task.node == standby).then_some(())
     });
-    assert_eq!(read(&trial), "1 rows 1\n");
+    let rows = trial.locate(&standby, &format!("{VOLUME}/_data/rows"));
+    assert_eq!(fs::read_to_string(rows).unwrap(), "1\n");
 }
