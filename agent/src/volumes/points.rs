@@ -8,8 +8,8 @@
 //! * `draft`: takes a point in rounds; `space`: what that needs and leaves
 //! * `upload`: shows a draft to restic; `receipt`: says which files that backup has
 //! * `comparison`: finds what a return has to change; `returning`: its steps; `rewrite`: writes the files
-//! * `snapshots`: points that users see; `loading`, `restoring`: the return to a snapshot or a backup; `roles`:
-//!   the names of such points
+//! * `snapshots`: points that users see; `loading`, `restoring`: the return to a snapshot or a backup;
+//!   `roles`: the names of such points
 //! * `expiry`: gives up old points, and old snapshots of restores; `completion`: converts those of level 9
 
 mod comparison;

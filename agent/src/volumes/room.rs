@@ -146,7 +146,8 @@ pub(crate) fn check_free_space(directory: &Path, bytes: u64) -> io::Result<()> {
     )))
 }
 
-/// After a failure: fails if the disk of `directory` has no room for the `bytes` that were still to be written.
+/// After a failure: fails if the disk of `directory` has no room for the `bytes` that were still to be
+/// written.
 pub(crate) fn check_not_filled(directory: &Path, bytes: u64) -> io::Result<()> {
     /// Some file systems refuse writes before their last block is taken.
     const SLACK: u64 = 4 << 20;

@@ -1,8 +1,8 @@
 //! Snapshots of a volume on its node. Those that users and restores make are points (`points/snapshots.rs`).
 //!
-//! Others are directories, with their files in `VOLUME/snapshots/NAME/_data`: the former copies of standbys, the
-//! snapshots of feature level 9 and earlier, and all snapshots after a reset of the node. For a former copy in the
-//! store of a standby, `_data` is a symbolic link.
+//! Others are directories, with their files in `VOLUME/snapshots/NAME/_data`: the former copies of standbys,
+//! the snapshots of feature level 9 and earlier, and all snapshots after a reset of the node. For a former
+//! copy in the store of a standby, `_data` is a symbolic link.
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
@@ -115,7 +115,8 @@ impl Snapshots {
         move_to_removed(&self.volumes, &self.find(name)?)
     }
 
-    /// Turns the points among the snapshots into directories, which can be read without Wharf. No agent may run.
+    /// Turns the points among the snapshots into directories, which can be read without Wharf. No agent may
+    /// run.
     pub(crate) fn unpack(&self) -> io::Result<()> {
         let store = self.points();
         if let Some(mark) = store.find_unfinished_return() {

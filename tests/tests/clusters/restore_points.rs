@@ -255,4 +255,9 @@ volumes: {{rows: }}
         cluster.wait_for_exit("status shop", 1, &["shop/web keeps failing", "Only if the log shows"]);
     let failure = status.split_once("shop/web keeps failing").unwrap().1;
     assert!(failure.find("wharf logs").unwrap() < failure.find("--with-data").unwrap(), "{status}");
+
+    // The stack continues its releases, and the failure among them is not that of this command.
+    cluster.run_line("down shop --yes");
+    cluster.run_line(&format_apply(&first));
+    expect_parts(&cluster.run_line("rollout history shop"), &["rolled back", "down"]);
 }

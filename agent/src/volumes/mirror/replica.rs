@@ -55,7 +55,8 @@ struct Location<'a> {
 }
 
 impl Location<'_> {
-    /// Returns a path of which only the last part can be a symbolic link. It is valid while this value exists.
+    /// Returns a path of which only the last part can be a symbolic link. It is valid while this value
+    /// exists.
     fn path(&self) -> PathBuf {
         Path::new(&format!("/proc/self/fd/{}", self.parent.as_raw_fd())).join(self.name)
     }

@@ -215,8 +215,8 @@ fn prepare_round(store: &Store, offer: String, transaction: Option<u64>) -> io::
     Ok(RoundPlan { base, has_changed })
 }
 
-/// Takes the snapshot of a round, but never in the middle of a return. The mark of a return stays on this node,
-/// so a standby would start on the mixed files. Blocks.
+/// Takes the snapshot of a round, but never in the middle of a return. The mark of a return stays on this
+/// node, so a standby would start on the mixed files. Blocks.
 fn capture_round(unit: &Unit) -> io::Result<(String, u64)> {
     let _rewriting = unit.rewriting.lock();
     for name in &unit.read().wanted.volumes {

@@ -270,7 +270,8 @@ impl Store {
         self.limit.lock().suspend(&self.live())
     }
 
-    /// Deletes what an interrupted restore of feature level 9 or earlier has left. It counts towards the limit.
+    /// Deletes what an interrupted restore of feature level 9 or earlier has left. It counts towards the
+    /// limit.
     pub(super) fn delete_staged(&self, name: &str) -> io::Result<()> {
         delete(&self.live().join(format!(".restore-{name}")))
     }

@@ -28,18 +28,26 @@ impl EarlierReleases {
     /// Returns the first new release, which is the command's own if it has made one. Otherwise it is one
     /// that the command has waited for.
     fn find_own<'a>(&self, stack: &'a Stack) -> Option<&'a Release> {
-        stack.releases.iter().find(|release| !self.0.contains_key(&identify(stack, release)))
+        let mut own = stack.releases.iter().filter(|release| !precedes_creation(stack, release));
+        own.find(|release| !self.0.contains_key(&identify(stack, release)))
     }
 
     /// Returns whether a release is new, or was still open. An open one no longer counts once a user has
     /// undone it, because the command itself may have done that.
     fn is_current(&self, stack: &Stack, release: &Release) -> bool {
         release.origin() != Some(ReleaseOrigin::Existing)
+            && !precedes_creation(stack, release)
             && self
                 .0
                 .get(&identify(stack, release))
                 .is_none_or(|was_open| *was_open && release.outcome() != Some(ReleaseOutcome::Undone))
     }
+}
+
+/// Returns whether a stack has a release from before its removal. No client could see that beforehand.
+fn precedes_creation(stack: &Stack, release: &Release) -> bool {
+    let removal = stack.releases.iter().rfind(|own| own.origin() == Some(ReleaseOrigin::Removal));
+    removal.is_some_and(|removal| release.number <= removal.number)
 }
 
 /// The time is a part of the key, because a stack that is created again repeats its numbers.

@@ -294,8 +294,8 @@ impl RestorePoint {
         self.restores.as_ref().is_some_and(|restored| restored.is_automatic)
     }
 
-    /// Returns whether nodes may give the point up even before the stack runs again, and do not know that yet.
-    /// It then has only the data that a failed update has left.
+    /// Returns whether nodes may give the point up even before the stack runs again, and do not know that
+    /// yet. It then has only the data that a failed update has left.
     #[must_use]
     pub fn can_settle_early(&self) -> bool {
         self.step == PointStep::Starting && self.is_automatic() && self.affected.is_some() && !self.is_settled

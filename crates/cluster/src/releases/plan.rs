@@ -140,8 +140,8 @@ fn create_rollback(
     Ok(rollback)
 }
 
-/// Gives a spec from before the removal of its stack the present contents of its secrets and configs, where the
-/// removal has deleted others. The return of the data must not fail for their sake.
+/// Gives a spec from before the removal of its stack the present contents of its secrets and configs, where
+/// the removal has deleted others. The return of the data must not fail for their sake.
 fn replace_deleted_files(scope: Scope<'_>, spec: &mut ServiceSpec) {
     let Scope { state, stack, .. } = scope;
     let is_removal =

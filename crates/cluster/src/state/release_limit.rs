@@ -1,8 +1,8 @@
 //! Limits the number of releases that a stack lists.
 //!
 //! The oldest release goes first. If a restore point needs it, a later one is merged into its successor
-//! instead. Each release then still has the difference from the one that is listed before it, so the stack can
-//! return to every listed release.
+//! instead. Each release then still has the difference from the one that is listed before it, so the stack
+//! can return to every listed release.
 
 use super::State;
 use crate::{

@@ -1,5 +1,6 @@
 //! Keeps the releases of a removed stack for as long as its data stays. Its restore points need them, and the
-//! next stack of that name continues them, so that a new image after `wharf down` is an update like any other.
+//! next stack of that name continues them, so that a new image after `wharf down` is an update like any
+//! other.
 
 use super::{State, projects, releases::settle};
 use crate::model::{POINT_LIFETIME, PointStep, Stack};

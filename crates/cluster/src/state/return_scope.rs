@@ -30,7 +30,8 @@ impl ReturnScope<'_> {
 }
 
 impl State {
-    /// Returns the extent of the return to the point of the release `source`. It is empty without such a point.
+    /// Returns the extent of the return to the point of the release `source`. It is empty without such a
+    /// point.
     #[must_use]
     pub fn find_return_scope<'a>(&self, stack: &'a Stack, source: u64) -> ReturnScope<'a> {
         let Some(point) = stack.release(source).and_then(|release| release.point.as_deref()) else {
@@ -59,7 +60,8 @@ impl State {
     }
 }
 
-/// Returns whether only other stacks have written a path on a node. Points of feature level 9 have such nodes.
+/// Returns whether only other stacks have written a path on a node. Points of feature level 9 have such
+/// nodes.
 fn is_foreign_path(stack: &Stack, entry: &PointData) -> bool {
     matches!(entry.data, DataId::Path(_))
         && !entry.writers.is_empty()

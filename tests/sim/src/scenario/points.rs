@@ -1,6 +1,6 @@
 //! A wiki with a database is updated while clients and a worker write. Many versions migrate the data, and
-//! then crash. Users apply again at any step, stop or remove the stack, fill its history, and take updates back
-//! with their data. Leaders, nodes and containers fail, and so do the copies of the nodes.
+//! then crash. Users apply again at any step, stop or remove the stack, fill its history, and take updates
+//! back with their data. Leaders, nodes and containers fail, and so do the copies of the nodes.
 //!
 //! The real code makes all decisions. This module plays the data and the leader's I/O, and checks that:
 //!

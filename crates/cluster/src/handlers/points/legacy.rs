@@ -38,7 +38,8 @@ pub(super) fn plan_update(plan: Plan<'_>, is_declined: bool) -> Option<RestorePo
     if is_old(plan.state) { plan_for_dependencies(plan, is_declined) } else { plan.plan_update(is_declined) }
 }
 
-/// Returns a point with the data of the renewed services and of their `depends_on`, on the nodes of all stacks.
+/// Returns a point with the data of the renewed services and of their `depends_on`, on the nodes of all
+/// stacks.
 fn plan_for_dependencies(plan: Plan<'_>, is_declined: bool) -> Option<RestorePoint> {
     let Plan { before, state, stack, first, .. } = plan;
     let graph = Graph::new(state, &stack.name);

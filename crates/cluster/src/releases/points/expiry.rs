@@ -7,8 +7,8 @@ use crate::{
 };
 use std::{collections::BTreeMap, sync::Arc};
 
-/// Number of points that each service keeps of its updates and of undone attempts, and each stack of the returns
-/// of its users.
+/// Number of points that each service keeps of its updates and of undone attempts, and each stack of the
+/// returns of its users.
 pub const KEPT_POINTS: usize = 3;
 
 /// Work on a point that is not in progress.
@@ -40,6 +40,8 @@ enum Group {
     Return,
     /// An update that a user has taken back before it worked, or the undo of such an update.
     UndoneAttempt,
+    /// An update without a verdict, because it is still open or a later one has replaced it.
+    Unjudged,
     FailedUpdate,
     /// Its data may be half migrated, so it must not push out the point of the first attempt.
     FailedRetry,
@@ -55,6 +57,7 @@ impl Group {
             ReleaseOutcome::Undone if !release.has_worked() => Group::UndoneAttempt,
             ReleaseOutcome::Good | ReleaseOutcome::Undone if undoes_failure => Group::UndoneAttempt,
             ReleaseOutcome::Good | ReleaseOutcome::Undone => Group::Update,
+            ReleaseOutcome::Open | ReleaseOutcome::Superseded => Group::Unjudged,
             _ if point.follows_failure => Group::FailedRetry,
             _ => Group::FailedUpdate,
         }
@@ -70,7 +73,7 @@ fn list_expiries(stack: &Stack) -> Vec<(&RestorePoint, Timestamp)> {
     let kept = Vec::from_iter(stack.list_points().filter(|(_, point)| point.is_kept()));
     // The data before the first of the last failed attempts is the last that is known to be good.
     let failed = kept.iter().take_while(|(release, point)| {
-        matches!(Group::of(release, point), Group::FailedUpdate | Group::FailedRetry)
+        matches!(Group::of(release, point), Group::Unjudged | Group::FailedUpdate | Group::FailedRetry)
     });
     let last_good = failed.last().map(|(release, _)| release.number);
     let is_unresolved = !stack.is_removed()

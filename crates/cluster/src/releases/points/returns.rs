@@ -193,7 +193,8 @@ pub fn find_return_offer(state: &State, stack: &Stack) -> Option<ReturnOffer> {
         let is_returning = later.point.as_ref().is_some_and(|point| point.is_in_progress());
         // A source accepts each of its rollbacks at once, which is no answer of a person.
         let is_accepted = later.acceptance == Some(Acceptance::Given) && release.commit.is_none();
-        is_returning || is_accepted || (later.outcome == ReleaseOutcome::Good && !later.origin.is_return())
+        let is_update = !later.origin.is_return() && later.origin != ReleaseOrigin::Removal;
+        is_returning || is_accepted || (later.outcome == ReleaseOutcome::Good && is_update)
     });
     if !has_failed || !has_started || is_over || last.restores.is_some() || last.is_in_progress() {
         return None;

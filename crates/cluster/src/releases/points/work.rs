@@ -268,8 +268,8 @@ impl<'a> Steps<'a> {
         }
         members.retain(|service| point.interrupts(&service.name.service) && service.stop.is_none());
         let is_ready = members.iter().all(|service| self.is_ready(service));
-        // The migration goes on after a start, or when its node is back. Until then nobody could be served, and
-        // an admission would only end the way back.
+        // The migration goes on after a start, or when its node is back. Until then nobody could be served,
+        // and an admission would only end the way back.
         let is_interrupted = has_stop || find_lost_task(state, stack, point).is_some();
         if is_update && (self.is_application_stopped() || (is_interrupted && !is_ready)) {
             return Work::Wait(None);

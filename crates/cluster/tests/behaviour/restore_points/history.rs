@@ -10,10 +10,6 @@ fn create_pair(wiki: &str, web: &str) -> StackSpec {
     })
 }
 
-fn get_point_of(world: &World, number: u64) -> &RestorePoint {
-    get_stack(world).release(number).unwrap().point.as_deref().unwrap()
-}
-
 #[test]
 fn a_point_keeps_its_release_in_a_full_history() {
     let mut world = start_wiki(1);
@@ -62,13 +58,12 @@ fn frequent_builds_push_out_neither_a_failure_nor_the_update_of_another_service(
     apply(&mut world, create_pair("wiki:2", "web:1"));
     apply(&mut world, create_pair("wiki:2", "web@failing"));
     assert_eq!(list_outcomes(&world)[2], ReleaseOutcome::RolledBack);
-    assert!(get_point_of(&world, 3).is_kept(), "{:?}", get_point_of(&world, 3));
     for build in 2..45 {
         apply(&mut world, create_pair("wiki:2", &format!("web:{build}")));
     }
     let kept = get_stack(&world).list_points().filter(|(_, point)| point.is_kept());
     let kept = Vec::from_iter(kept.map(|(release, _)| release.number));
-    assert_eq!(kept[KEPT_POINTS..], [3, 2], "{kept:?}");
+    assert_eq!(kept[KEPT_POINTS..], [3, 2]);
     return_to(&mut world, Some(1));
     assert_eq!(
         [world.running_images("shop/app"), world.running_images("shop/worker")],
