@@ -24,7 +24,7 @@ secrets: {word: {file: ./word}}
 #[test]
 fn saved_files_and_paths_of_the_node_return() {
     let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::with_real_disk() });
-    let _disk = Disk::mount_with_size(&cluster, "a1", "mkfs.ext4 -m 0", 250 << 20);
+    let _disk = Disk::mount_with_size(&cluster, "a1", "mkfs.ext4 -m 0", 220 << 20);
     let root = cluster.path("node");
     fs::create_dir_all(format!("{root}/path")).unwrap();
     fs::create_dir(format!("{root}/repository")).unwrap();
