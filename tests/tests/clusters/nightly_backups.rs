@@ -4,6 +4,8 @@
 use std::{fs, os::unix::fs::PermissionsExt};
 use wharf_tests::{Cluster, Options, import_busybox, wait_until};
 
+use crate::volume_limits::Disk;
+
 const ODD_NAME: &str = "a[1]*.txt";
 
 fn set_repository(cluster: &Cluster, directory: &str) -> String {
@@ -182,6 +184,7 @@ fn check_single_files(cluster: &Cluster) {
 #[test]
 fn the_backup_of_a_restore_point_does_not_expire() {
     let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
+    let _disk = Disk::mount_with_size(&cluster, "a1", "mkfs.ext4 -m 0", 220 << 20);
     set_repository(&cluster, &cluster.path("repository"));
     let apply = |tag: &str| {
         let keys = "command: sleep 1000, stop_signal: SIGKILL, volumes: ['films:/films']";
@@ -191,7 +194,7 @@ fn the_backup_of_a_restore_point_does_not_expire() {
         ));
     };
     apply("1");
-    // The film is too large for a copy, so only the point's backup has it after the next write.
+    // The film takes more than half of the room, so only the point's backup has it after the next write.
     let original = run_shell(&cluster, "yes | head -c 70000000 >/films/a; md5sum /films/a");
     apply("2");
     let of_point = cluster.run_line("volume backups wiki_films -o name");
