@@ -7,7 +7,7 @@ use wharf_cluster::{
     model::{self, PointStep, ReleaseOrigin, ReleaseOutcome, RestorePoint, ServiceChange},
     releases::{
         Kept, find_left_failure, list_kept_by_release, list_not_undone,
-        points::{find_restorable_time, find_return_offer},
+        points::{find_point_with_data, find_restorable_time, find_return_offer},
     },
     state::State,
 };
@@ -92,6 +92,8 @@ pub(crate) fn convert_releases(
                 Some(v1::DataReturn { taken, data: list_data(point), ..Default::default() })
             }),
             restorable_at: find_restorable_time(state, stack, number).unwrap_or_default().0,
+            is_point_incomplete: find_point_with_data(stack, number)
+                .is_some_and(|own| own.is_incomplete == Some(true)),
             offered_return: offer.as_ref().filter(|offer| offer.release == number).map(|offer| {
                 v1::DataReturn {
                     taken: offer.taken.0,

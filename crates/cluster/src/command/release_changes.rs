@@ -77,6 +77,11 @@ pub enum PointNews {
     },
     /// The nodes know that they may give the point up.
     Settled,
+    /// The nodes have looked at a point of feature level 9.
+    Inspected {
+        /// True if it still shares files with the live data.
+        is_incomplete: bool,
+    },
     /// The point is too old, or there are enough later ones.
     Expired,
     /// The nodes have deleted the point.

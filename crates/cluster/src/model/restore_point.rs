@@ -92,6 +92,9 @@ pub struct RestorePoint {
     /// True if the nodes know that they may delete it when their disks fill.
     #[serde(skip_serializing_if = "is_default")]
     pub is_settled: bool,
+    /// For a point of feature level 9, once its nodes have told: true while it shares files with the live data.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_incomplete: Option<bool>,
 }
 
 /// Step of a restore point.
@@ -292,13 +295,6 @@ impl RestorePoint {
     #[must_use]
     pub fn is_automatic(&self) -> bool {
         self.restores.as_ref().is_some_and(|restored| restored.is_automatic)
-    }
-
-    /// Returns whether nodes may give the point up even before the stack runs again, and do not know that
-    /// yet. It then has only the data that a failed update has left.
-    #[must_use]
-    pub fn can_settle_early(&self) -> bool {
-        self.step == PointStep::Starting && self.is_automatic() && self.affected.is_some() && !self.is_settled
     }
 
     /// Returns whether the stack can get its data back.

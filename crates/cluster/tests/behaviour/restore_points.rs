@@ -32,7 +32,10 @@ use wharf_cluster::{
 const MINUTE: u64 = 60_000;
 
 fn create_world(nodes: usize) -> World {
-    let mut world = World::at_newest_level(nodes);
+    let_nodes_keep_points(World::at_newest_level(nodes))
+}
+
+fn let_nodes_keep_points(mut world: World) -> World {
     for node in Vec::from_iter(world.state.nodes().cloned()) {
         let description = NodeDescription { keeps_points: true, ..(*node.description).clone() };
         world.propose(Command::DescribeNode { node: node.id, description }).unwrap();

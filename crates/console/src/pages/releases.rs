@@ -176,6 +176,7 @@ fn render_release(
                 p .muted .more {
                     span .tag { "restore point" } " It has the data of this release as it was on "
                     (render_time(release.restorable_at, "full")) "."
+                    @if release.is_point_incomplete { " It is incomplete, because its node has no room for all files." }
                 }
             }
             @if !release.services.is_empty() || !release.objects.is_empty() || !release.volumes.is_empty() {

@@ -6,7 +6,7 @@
 //!
 //! * no automatic return loses a confirmed write
 //! * no version runs on data of a later one, and none migrates data without a point
-//! * no point is forgotten before it expires
+//! * no point is forgotten before it expires, or has the data of another stack or of an earlier volume
 //! * no stack stays held for ever
 
 use super::planned::describe_cluster;
@@ -25,17 +25,20 @@ use std::{
 };
 use wharf_cluster::{
     command::{Command, PointNews, TaskReport},
-    ids::{Millis, Timestamp},
+    ids::{Millis, NodeId, Timestamp, VolumeId},
     model::{
         Condition, Dependency, HealthCheck, HealthTest, Mode, Mount, MountKind, NodeDescription, PointStep,
-        Port, RestartCondition, RestorePoint, Service, ServiceName, ServiceSpec, StackSpec, Switch, Task,
-        TaskState,
+        Port, RestartCondition, RestorePoint, Service, ServiceName, ServiceSpec, StackSpec, Submounts,
+        Switch, Task, TaskState,
     },
     releases::points::{ChoreKind, Work, find_work, list_chores, plan_return, report},
     state::State,
 };
 
 const STACK: &str = "wiki";
+const VOLUMES: [&str; 2] = ["wiki_db", "wiki_uploads"];
+/// Directory that the wiki and another stack may both mount, on different nodes.
+const PATH: &str = "/srv/files";
 /// Seconds in which users make changes.
 const CHANGE_SECONDS: u64 = 600;
 /// Seconds in which a point has to end, and a working version has to run, once nothing fails any more.
@@ -50,6 +53,10 @@ pub struct Results {
     pub requested_returns: u32,
     /// Steps that have failed on a node.
     pub failed_steps: u32,
+    /// Removals of volumes whose names the stack uses again.
+    pub reused_names: u32,
+    /// Steps on a path that another stack has on another node.
+    pub shared_paths: u32,
 }
 
 /// Content of the database and the uploads.
@@ -76,6 +83,12 @@ struct Scenario {
     points: BTreeMap<String, Data>,
     /// Commands of leaders that are on their way.
     delayed: Vec<Command>,
+    /// Node on which another stack has `PATH`.
+    neighbour: Option<NodeId>,
+    /// Ids of the volumes that have `data`.
+    volumes: [Option<VolumeId>; 2],
+    /// True if the volumes are to be removed as soon as no service has them.
+    wants_new_volumes: bool,
     has_faults: bool,
     results: Results,
 }
@@ -97,6 +110,9 @@ pub fn run_point_scenario(seed: u64) -> Result<Results, Violation> {
         covered: 1,
         points: BTreeMap::new(),
         delayed: Vec::new(),
+        neighbour: None,
+        volumes: [None; 2],
+        wants_new_volumes: false,
         has_faults: true,
         results: Results::default(),
     };
@@ -168,6 +184,9 @@ impl Scenario {
             let description = NodeDescription { keeps_points: true, ..(*node.description).clone() };
             self.cluster.request(Command::DescribeNode { node: node.id, description });
         }
+        if self.rng.chance(0.3) {
+            self.add_neighbour();
+        }
         self.apply();
         self.wait_until("the first version does not run", Scenario::is_serving)?;
         for _ in 0..CHANGE_SECONDS {
@@ -186,6 +205,30 @@ impl Scenario {
         (0..30).try_for_each(|_| self.step())?;
         self.update(/* is_broken */ false);
         self.wait_until("the last version does not run", |own| own.is_serving() && is_open(own))
+    }
+
+    /// Gives the database a directory of its node, and another stack the same path on another node.
+    fn add_neighbour(&mut self) {
+        let state = self.read_state();
+        let Some(node) = state.nodes().next() else { return };
+        let mount_path = |spec: &mut ServiceSpec, relation: &str| {
+            let (source, submounts) = (PATH.to_owned(), Submounts::Included);
+            let kind = MountKind::Bind { source, create_host_path: true, propagation: None, submounts };
+            spec.template.container.mounts.push(Mount {
+                kind,
+                target: "/files".to_owned(),
+                read_only: false,
+            });
+            let constraint = format!("node.hostname{relation}{}", node.name).parse();
+            spec.template.placement.constraints.push(constraint.expect("the constraint is valid"));
+        };
+        let mut other = create_service("db:1", /* volume */ None);
+        mount_path(&mut other, "==");
+        self.spec.services.entry("db".to_owned()).and_modify(|db| mount_path(db, "!="));
+        let services = [("db".to_owned(), other)].into();
+        let spec = StackSpec { name: "other".to_owned(), services, ..StackSpec::default() };
+        self.cluster.request(Command::ApplyStack { spec, expected_version: None });
+        self.neighbour = Some(node.id);
     }
 
     fn read_state(&self) -> Arc<State> {
@@ -246,7 +289,7 @@ impl Scenario {
     }
 
     fn make_change(&mut self) {
-        match self.rng.index(22) {
+        match self.rng.index(23) {
             0..=12 => {
                 let is_broken = self.rng.chance(0.5);
                 self.update(is_broken);
@@ -259,6 +302,11 @@ impl Scenario {
             14 => self.switch(Switch::Stop { timeout: None }),
             15 | 16 => self.switch(Switch::Start),
             17 => self.cluster.request(Command::RemoveStack { stack: STACK.to_owned() }),
+            // The next apply uses the names of the volumes again.
+            19 => {
+                self.cluster.request(Command::RemoveStack { stack: STACK.to_owned() });
+                self.wants_new_volumes = true;
+            }
             18 => {
                 for _ in 0..35 {
                     self.cluster
@@ -275,9 +323,28 @@ impl Scenario {
 
     fn step(&mut self) -> Checked {
         self.cluster.advance(SECOND)?;
+        self.follow_volumes();
         self.run_programs()?;
         self.check_points()?;
         self.lead()
+    }
+
+    /// Removes the volumes if that is wanted. With another volume under a name, the data and its points are gone.
+    fn follow_volumes(&mut self) {
+        let state = self.read_state();
+        let ids = VOLUMES.map(|name| state.volume(name).and_then(|volume| volume.id));
+        if self.volumes.iter().zip(&ids).any(|(earlier, id)| earlier.is_some() && earlier != id) {
+            self.data = Data::default();
+            self.points.clear();
+            self.results.reused_names += 1;
+        }
+        self.volumes = ids;
+        if self.wants_new_volumes && state.services().all(|service| *service.name.stack != *STACK) {
+            self.wants_new_volumes = false;
+            for name in VOLUMES {
+                self.cluster.request(Command::RemoveVolume { name: name.to_owned(), force: true });
+            }
+        }
     }
 
     /// Checks that the stack still lists each point that the nodes have, and the release to which it leads.
@@ -304,7 +371,7 @@ impl Scenario {
             ensure(version >= schema, Check::WrongVersion, || {
                 format!("version {version} runs on the data of version {schema}")
             })?;
-            ensure(version == schema || version <= self.covered, Check::WrongVersion, || {
+            ensure(schema == 0 || version == schema || version <= self.covered, Check::WrongVersion, || {
                 format!("version {version} migrates the data of version {schema} without a point")
             })?;
             self.data.schema = version;
@@ -353,6 +420,7 @@ impl Scenario {
         let commands = list_chores(state, now).into_iter().map(|chore| {
             let news = match chore.kind {
                 ChoreKind::Settle => PointNews::Settled,
+                ChoreKind::Inspect => PointNews::Inspected { is_incomplete: false },
                 ChoreKind::Expire => PointNews::Expired,
                 ChoreKind::Delete => {
                     self.points.remove(&chore.point.name);
@@ -371,6 +439,12 @@ impl Scenario {
         if point.step != PointStep::Replacing && self.has_faults && self.rng.chance(0.05) {
             self.results.failed_steps += 1;
             return Ok(PointNews::Failed { reason: "the disk is full".to_owned() });
+        }
+        for entry in point.data.iter().filter(|entry| entry.data.as_str() == PATH) {
+            self.results.shared_paths += 1;
+            ensure(Some(entry.node) != self.neighbour, Check::DataLost, || {
+                "a point has the directory of another stack".to_owned()
+            })?;
         }
         match (point.step, &point.restores) {
             (PointStep::Taking, restores) => {

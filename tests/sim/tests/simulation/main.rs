@@ -115,13 +115,15 @@ fn planned_changes_keep_their_budgets_and_drains_end() {
 #[test]
 fn returns_lose_no_confirmed_write_and_mix_no_versions() {
     let mut failures = Vec::new();
-    let (mut automatic, mut requested, mut failed) = (0, 0, 0);
+    let (mut automatic, mut requested, mut failed, mut reused, mut shared) = (0, 0, 0, 0, 0);
     for seed in list_seeds(16, Share::All) {
         match run_point_scenario(seed) {
             Ok(results) => {
                 automatic += results.automatic_returns;
                 requested += results.requested_returns;
                 failed += results.failed_steps;
+                reused += results.reused_names;
+                shared += results.shared_paths;
             }
             Err(violation) => {
                 failures.push(format!("seed {seed}: {}: {}", violation.check, violation.detail));
@@ -130,7 +132,7 @@ fn returns_lose_no_confirmed_write_and_mix_no_versions() {
     }
     println!("{automatic} automatic returns, {requested} requested ones, {failed} failed steps");
     assert!(failures.is_empty(), "{}", failures.join("\n"));
-    assert!(automatic > 0 && requested > 0 && failed > 0);
+    assert!(automatic > 0 && requested > 0 && failed > 0 && reused > 0 && shared > 0);
 }
 
 #[test]

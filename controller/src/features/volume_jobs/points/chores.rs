@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::time::sleep;
 
-use super::nodes::{OpenData, wrap};
+use super::nodes::{OpenData, open_all, run_each, wrap};
 use crate::{
     core::Core,
     features::volume_jobs::{Job, agent_job::is_disconnection},
@@ -12,18 +12,21 @@ use crate::{
 };
 use wharf_cluster::{
     command::PointNews,
-    model::{DataId, PointData, PointStep},
+    model::{DataId, PointData, PointStep, RestorePoint},
     releases::points::{Chore, ChoreKind, report},
 };
-use wharf_proto::v1::point_step::Step;
+use wharf_proto::v1::{ListPoints, point_step::Step};
 
 /// Delay after a chore that could not be finished.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
+/// Time between two looks at a point that may be incomplete.
+const INSPECTION_DELAY: Duration = Duration::from_secs(60);
 
 /// Makes one attempt. The leader's loop finds an unfinished chore again.
 pub(super) async fn run(core: Arc<Core>, sessions: Arc<Sessions>, Chore { stack, point, kind }: Chore) {
     let (step, news) = match kind {
         ChoreKind::Settle => (Some(Step::Settle(point.name.clone())), PointNews::Settled),
+        ChoreKind::Inspect => return inspect(core, sessions, &stack, &point).await,
         ChoreKind::Expire => (None, PointNews::Expired),
         ChoreKind::Delete => (Some(Step::Remove(point.name.clone())), PointNews::Deleted),
     };
@@ -44,6 +47,32 @@ pub(super) async fn run(core: Arc<Core>, sessions: Arc<Sessions>, Chore { stack,
     if !is_done || core.proposer.propose_with_retry(report(&stack, &point, news)).await.is_err() {
         sleep(RETRY_DELAY).await;
     }
+}
+
+/// Records whether a point still shares files with the live data. The nodes keep trying to complete it.
+async fn inspect(core: Arc<Core>, sessions: Arc<Sessions>, stack: &str, point: &RestorePoint) {
+    let state = core.published.state();
+    let entries = Vec::from_iter(point.data.iter().filter(|entry| state.is_in_place(entry)).cloned());
+    drop(state);
+    let listed = async {
+        let job = Job::for_point(core.clone(), sessions, "check", stack, &entries);
+        let steps = vec![wrap(Step::List(ListPoints {})); entries.len()];
+        run_each(&mut open_all(&job, &entries).await?, steps).await
+    };
+    if let Ok(replies) = listed.await {
+        let mut stored = replies.iter().flat_map(|reply| &reply.points).filter(|own| own.name == point.name);
+        // An agent of feature level 9 tells only the size of the shared files.
+        let is_incomplete =
+            stored.any(|own| own.is_incomplete || (own.shared_bytes > 0 && own.backup.is_empty()));
+        if point.is_incomplete != Some(is_incomplete) {
+            // After an error, the state still calls for this chore.
+            let _ = core
+                .proposer
+                .propose_with_retry(report(stack, point, PointNews::Inspected { is_incomplete }))
+                .await;
+        }
+    }
+    sleep(INSPECTION_DELAY).await;
 }
 
 /// Returns false if the node is out of reach. Other failures would only repeat, and the node gives up old

@@ -13,7 +13,9 @@ use crate::{
 };
 
 pub(crate) fn advance<'a>(stack: &'a str, name: &'a str, news: &'a PointNews) -> Handler<'a> {
-    Rules::for_controllers(Level::RESTORE_POINTS).with_events(move |state| {
+    let is_inspection = matches!(news, PointNews::Inspected { .. });
+    let level = if is_inspection { Level::COMPLETE_POINTS } else { Level::RESTORE_POINTS };
+    Rules::for_controllers(level).with_events(move |state| {
         let Some(stack) = state.find_point_owner(stack) else { return Vec::new() };
         let found = stack.list_points().find(|(_, point)| point.name == name);
         let Some((release, earlier)) = found else { return Vec::new() };
@@ -91,8 +93,9 @@ fn apply_news(
             point.step = Open;
         }
         (PointNews::Settled, Open) if !point.is_settled => point.is_settled = true,
-        // The data of a failed migration may fill the disk, so that the earlier version cannot start.
-        (PointNews::Settled, Starting) if point.can_settle_early() => point.is_settled = true,
+        (PointNews::Inspected { is_incomplete }, Open) if point.is_incomplete != Some(*is_incomplete) => {
+            point.is_incomplete = Some(*is_incomplete);
+        }
         (PointNews::Expired, Open) => point.step = Expired,
         (PointNews::Deleted, Failed | Cancelled | Skipped | Expired) if !point.data.is_empty() => {
             point.data.clear();

@@ -2,6 +2,7 @@
 
 use crate::{
     ids::Timestamp,
+    level::Level,
     model::{POINT_LIFETIME, PointStep, Release, ReleaseOrigin, ReleaseOutcome, RestorePoint, Stack},
     state::State,
 };
@@ -27,6 +28,8 @@ pub struct Chore {
 pub enum ChoreKind {
     /// Tell the nodes that they may give the point up when their disks fill.
     Settle,
+    /// Ask the nodes whether they have completed a point of feature level 9.
+    Inspect,
     /// Only report it. No return can use the point afterwards.
     Expire,
     /// Have the nodes delete the point.
@@ -115,6 +118,10 @@ pub fn find_next_expiry(state: &State) -> Option<Timestamp> {
     state.list_point_owners().flat_map(|stack| list_expiries(stack)).map(|(_, time)| time).min()
 }
 
+fn may_be_incomplete(state: &State, point: &RestorePoint) -> bool {
+    point.affected.is_none() && point.is_incomplete != Some(false) && state.level() >= Level::COMPLETE_POINTS
+}
+
 /// Returns the work on the points that are not in progress.
 #[must_use]
 pub fn list_chores(state: &State, now: Timestamp) -> Vec<Chore> {
@@ -132,7 +139,7 @@ pub fn list_chores(state: &State, now: Timestamp) -> Vec<Chore> {
                 {
                     ChoreKind::Settle
                 }
-                _ if point.can_settle_early() => ChoreKind::Settle,
+                (PointStep::Open, _) if may_be_incomplete(state, point) => ChoreKind::Inspect,
                 (PointStep::Failed | PointStep::Cancelled | PointStep::Expired, _)
                     if !point.data.is_empty() =>
                 {

@@ -1,6 +1,7 @@
 //! A point lives as long as it was promised, however many releases follow.
 
 use super::*;
+use wharf_cluster::level::Level;
 
 fn create_pair(wiki: &str, web: &str) -> StackSpec {
     edit(create_wiki(wiki), "worker", |worker| {
@@ -8,6 +9,24 @@ fn create_pair(wiki: &str, web: &str) -> StackSpec {
         worker.rollback_hints.is_built = true;
         worker.rollback_hints.is_default = true;
     })
+}
+
+#[test]
+fn a_point_of_level_9_is_inspected_until_it_is_complete() {
+    let mut world = World::with_nodes(1);
+    world.propose(Command::RaiseLevel { to: Level::NINTH }).unwrap();
+    let mut world = let_nodes_keep_points(world);
+    apply(&mut world, create_wiki("wiki:1"));
+    apply(&mut world, create_wiki("wiki:2"));
+    world.propose(Command::RaiseLevel { to: Level::NEWEST }).unwrap();
+    for is_incomplete in [true, false] {
+        let chores = list_chores(&world.state, world.now);
+        assert_eq!(Vec::from_iter(chores.iter().map(|chore| chore.kind)), [ChoreKind::Inspect]);
+        world.propose(report("shop", &get_point(&world), PointNews::Inspected { is_incomplete })).unwrap();
+        assert_eq!(get_point(&world).is_incomplete, Some(is_incomplete));
+    }
+    assert_eq!(list_chores(&world.state, world.now), []);
+    assert_eq!(name_all(&return_to(&mut world, None).data), ["shop_db", "shop_uploads"]);
 }
 
 #[test]

@@ -65,7 +65,7 @@ fn an_absent_agent_does_not_end_the_automatic_return() {
 }
 
 #[test]
-fn a_migration_that_fills_the_disk_is_taken_back_and_its_data_may_give_way() {
+fn a_migration_that_fills_the_disk_is_taken_back() {
     let mut world = start_migration();
     let node = world.node(0);
     let description = NodeDescription {
@@ -76,7 +76,6 @@ fn a_migration_that_fills_the_disk_is_taken_back_and_its_data_may_give_way() {
     world.propose(Command::DescribeNode { node, description }).unwrap();
     crash(&mut world, /* node_trouble */ true);
     expect_return(&world);
-    assert!(get_point(&world).is_settled);
 }
 
 #[test]

@@ -29,6 +29,7 @@ impl World {
         commands.extend(list_chores(&self.state, self.now).into_iter().map(|chore| {
             let news = match chore.kind {
                 ChoreKind::Settle => PointNews::Settled,
+                ChoreKind::Inspect => PointNews::Inspected { is_incomplete: false },
                 ChoreKind::Expire => PointNews::Expired,
                 ChoreKind::Delete => PointNews::Deleted,
             };

@@ -55,6 +55,7 @@ pub(crate) async fn print_history(
         ];
         row.extend(has_points.then(|| match release.restorable_at {
             0 => String::new(),
+            taken if release.is_point_incomplete => format!("{} old, incomplete", format_age(taken)),
             taken => format!("{} old", format_age(taken)),
         }));
         row.push(describe_release(release, &builds, limit));
