@@ -31,7 +31,7 @@ pub(super) fn enforce(state: &State, stack: &Stack, releases: &mut Vec<Arc<Relea
     {
         if state.level() < Level::COMPLETE_POINTS || !is_needed_by_point(releases, 0) {
             releases.remove(0);
-        } else if let Some(position) = find_mergeable(releases) {
+        } else if let Some(position) = find_mergeable(state, stack, releases) {
             let earlier = releases.remove(position);
             merge(&earlier, Arc::make_mut(&mut releases[position]));
         } else {
@@ -72,13 +72,14 @@ fn has_needed_baseline(state: &State, stack: &Stack, release: &Release) -> bool 
 }
 
 /// Returns the position of the oldest release that can become a part of its successor.
-fn find_mergeable(releases: &[Arc<Release>]) -> Option<usize> {
+fn find_mergeable(state: &State, stack: &Stack, releases: &[Arc<Release>]) -> Option<usize> {
     let is_listed = |number: &u64| releases.iter().any(|release| release.number == *number);
     (1..releases.len().saturating_sub(KEPT_RELEASES)).find(|position| {
         let (release, next) = (&releases[*position], &releases[position + 1]);
         // A rollback tells that later data does not fit the release which it has taken back.
         let is_evidence = release.origin == ReleaseOrigin::Rollback && release.undoes.iter().any(is_listed);
         !(is_open(release) || is_open(next) || is_evidence || is_needed_by_point(releases, *position))
+            && !has_needed_baseline(state, stack, next)
     })
 }
 

@@ -58,7 +58,13 @@ impl Baselines {
             let Some(record) = self.records.get(&id).filter(|_| self.compared.contains_key(&id)) else {
                 continue;
             };
-            let (derived, recorded) = (state.find_last_changes(service), record.to_last_changes());
+            let (derived, mut recorded) = (state.find_last_changes(service), record.to_last_changes());
+            // A release that was merged into its successor has that number now.
+            recorded.releases = recorded.releases.map(|range| {
+                let listed = state.stack(&service.name.stack).into_iter().flat_map(|stack| &stack.releases);
+                let first = listed.map(|release| release.number).find(|number| number >= range.start());
+                first.unwrap_or(*range.start())..=*range.end()
+            });
             if derived == recorded {
                 self.differing.remove(&id);
                 continue;
