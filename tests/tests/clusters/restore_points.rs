@@ -178,7 +178,7 @@ services:
   db: {<<: *base, image: IMAGE, command: [nc, -ll, -p, '5432', -e, sh, -c, 'head -n 1 >>/data/rows'], volumes: ['rows:/data']}
   app:
     <<: *base
-    build: .
+    build: ./app
     image: REGISTRY/shop
     command: [sh, -c, 'cat /version >>/cache/starts; exec sleep 1h']
     volumes: ['cache:/cache']
@@ -191,9 +191,10 @@ fn builds_runs_and_removed_stacks_return_with_an_undeclared_database() {
     let image = import_busybox(&cluster, "1");
     let stack = BUILT_STACK.replace("IMAGE", &image).replace("REGISTRY", &cluster.registry_address());
     let file = cluster.write_file("compose.yaml", &stack);
+    std::fs::create_dir(cluster.path("app")).unwrap();
     let compose = |words: &str| cluster.run_line(&format!("compose -f {file} {words}"));
     let build = |version: u32| {
-        cluster.write_file("Dockerfile", &format!("FROM {image}\nRUN echo {version} >/version\n"));
+        cluster.write_file("app/Dockerfile", &format!("FROM {image}\nRUN echo {version} >/version\n"));
         compose("build");
     };
     let migration = "until nc db 5432 </version; do sleep 1; done";
