@@ -188,8 +188,8 @@ pub use release::{
     Acceptance, Baseline, Progress, Release, ReleaseOrigin, ReleaseOutcome, RollbackHints, ServiceChange,
 };
 pub use restore_point::{
-    Gap, HeldService, MAX_OPTIONAL_BYTES, POINT_LIFETIME, POINT_REQUEST_LABEL, PointData, PointStep,
-    RESTORE_POINT_LABEL, RestorePoint, RestoredPoint, ReturnObstacle,
+    Gap, HeldService, MAX_OPTIONAL_BYTES, POINT_LIFETIME, PointData, PointStep, RESTORE_POINT_LABEL,
+    RUN_IMAGE_LABEL, RestorePoint, RestoredPoint, ReturnObstacle,
 };
 pub use rollout::{FailureAction, Order, RollbackCause, Rollout, RolloutState, UpdateConfig};
 pub(crate) use scaling::count_replicas;

@@ -3,7 +3,9 @@
 
 use wharf_cluster::{
     ids::Timestamp,
-    model::{PointStep, Release, ReleaseOrigin, ReleaseOutcome, RestorePoint, Service, Stack},
+    model::{
+        PointStep, Release, ReleaseOrigin, ReleaseOutcome, RestorePoint, ReturnObstacle, Service, Stack,
+    },
     releases::{
         find_left_failure,
         points::{ReturnOffer, explain_wait, find_restorable_time, find_return_offer, plan_return},
@@ -84,6 +86,20 @@ pub fn explain_point(problem: &mut Problem, state: &State, service: &Service) {
             let runs_earlier_version = problem.kind() == Some(Kind::UpdateRolledBack) && is_rolled_back;
             add_offer(problem, state, stack, &found, runs_earlier_version);
         }
+        return;
+    }
+    // The new image has started only after its release, which so could not fail.
+    let last = stack.list_points().find(|(_, point)| point.is_kept()).map(|(_, point)| point);
+    if problem.kind() == Some(Kind::ServiceFailing)
+        && last.is_some_and(|point| {
+            point.obstacle == Some(ReturnObstacle::NotRunning) && point.services.contains_key(name)
+        })
+        && let Some(remedy) = offer_return("If the new image has never worked, return", state, &stack.name)
+    {
+        problem
+            .remedies
+            .retain(|other| !matches!(other.kind(), RemedyKind::RollBack | RemedyKind::UndoRelease));
+        problem.remedies.push(remedy);
         return;
     }
     if let Some(remedy) = offer_later_data(state, stack, service) {

@@ -172,6 +172,7 @@ fn a_stack_returns_with_its_data() {
 }
 
 /// Each version of the application appends its number to the rows of a database that `depends_on` omits.
+/// Its repository is out of reach, which must not prevent a return.
 const BUILT_STACK: &str = r#"name: shop
 x-base: &base {init: true, restart: always, stop_signal: SIGKILL, deploy: {update_config: {monitor: 1s}}}
 services:
@@ -182,7 +183,10 @@ services:
     image: REGISTRY/shop
     command: [sh, -c, 'cat /version >>/cache/starts; exec sleep 1h']
     volumes: ['cache:/cache']
-volumes: {rows: , cache: {x-wharf-restore-point: false}}
+volumes:
+  rows: {x-wharf-backup: {repository: /no/such/directory, schedule: '@yearly', secrets: {password: word}}}
+  cache: {x-wharf-restore-point: false}
+secrets: {word: {file: ./word}}
 "#;
 
 #[test]
@@ -192,6 +196,7 @@ fn builds_runs_and_removed_stacks_return_with_an_undeclared_database() {
     let stack = BUILT_STACK.replace("IMAGE", &image).replace("REGISTRY", &cluster.registry_address());
     let file = cluster.write_file("compose.yaml", &stack);
     std::fs::create_dir(cluster.path("app")).unwrap();
+    cluster.write_file("word", "word");
     let compose = |words: &str| cluster.run_line(&format!("compose -f {file} {words}"));
     let build = |version: u32| {
         cluster.write_file("app/Dockerfile", &format!("FROM {image}\nRUN echo {version} >/version\n"));
@@ -209,8 +214,11 @@ fn builds_runs_and_removed_stacks_return_with_an_undeclared_database() {
     cluster.wait_for_output("volume inspect shop_cache", &["\"is_written\": true"]);
     cluster.wait_for_output("volume inspect shop_rows", &["\"is_written\": true"]);
     build(2);
-    cluster.run_ok(&["compose", "-f", &file, "run", "--rm", "app", "sh", "-c", migration]);
-    assert_eq!(read(), ["1\n2\n", "1\n"]);
+    for _ in 0..2 {
+        cluster.run_ok(&["compose", "-f", &file, "run", "--rm", "app", "sh", "-c", migration]);
+    }
+    assert_eq!(read(), ["1\n2\n2\n", "1\n"]);
+    compose("up -d --wait");
     cluster.expect_refusal("rollout undo shop --with-data --yes", "lacks shop_cache");
     expect_parts(&undo(), &["replaces the data of shop_rows", "writes by db"]);
     assert_eq!(read(), ["1\n", "1\n"]);

@@ -33,8 +33,8 @@ pub const POINT_LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600);
 /// volume out.
 pub const RESTORE_POINT_LABEL: &str = "wharf.restore-point";
 
-/// Label of a service. A new value takes a point, as before a single run of the service with another image.
-pub const POINT_REQUEST_LABEL: &str = "wharf.restore-point.request";
+/// Label of a service with an image that only single runs of it have had so far. A new value takes a point.
+pub const RUN_IMAGE_LABEL: &str = "wharf.run-image";
 
 /// Restore point of a release.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -239,6 +239,8 @@ pub enum ReturnObstacle {
     NoOwnData,
     /// No node had reported a write, so the update has held no clients back.
     Unwritten,
+    /// A single run with a new image has had the data since the last update.
+    EarlierRun,
 }
 
 impl fmt::Display for ReturnObstacle {
@@ -266,6 +268,7 @@ impl fmt::Display for ReturnObstacle {
             ReturnObstacle::Undeclared(name) => write!(f, "{name} has data, and is not in depends_on"),
             ReturnObstacle::NoEarlierVersion => f.write_str("the stack has no earlier version"),
             ReturnObstacle::Unwritten => f.write_str("no write was known when the update began"),
+            ReturnObstacle::EarlierRun => f.write_str("a run with a new image has had the data before"),
             ReturnObstacle::NoOwnData => f.write_str("it belongs to other applications"),
         }
     }

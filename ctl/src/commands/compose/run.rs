@@ -15,17 +15,17 @@ use crate::{
     failure::{Failure, Result},
     output::advise_wharf,
     steps::{
-        follow::list_stack_services,
+        follow::{list_releases, list_stack_services},
         restarts::{has_ended, has_failed_for_good},
         stacks::{change::Change, plan::mention_plan},
     },
 };
 use std::{collections::BTreeSet, net::IpAddr};
-use wharf_cluster::{keywords::Keyword, model::POINT_REQUEST_LABEL};
+use wharf_cluster::{keywords::Keyword, model::RUN_IMAGE_LABEL};
 use wharf_compose::{Port, Project};
 use wharf_proto::{
     plans::has_changes,
-    v1::{Service, service_spec::Mode},
+    v1::{Release, Service, service_spec::Mode},
 };
 use wharf_units::CommandLine;
 
@@ -56,10 +56,21 @@ pub(super) async fn run(invocation: Invocation<'_>, args: &Run) -> Result<()> {
     invocation.run_command(&line, command).await
 }
 
+/// Returns the value of the label that takes a point before a run with `image`. Returns `None` if an earlier
+/// run with that image has its point, because later ones would have migrated data.
+fn choose_point_request(present: &Service, image: &str, releases: &[Release]) -> Option<String> {
+    let last = releases.last()?;
+    if last.point.as_ref().is_some_and(|point| point.has_failed) {
+        return Some(format!("{image} after release {}", last.number));
+    }
+    let earlier = present.spec.as_ref().and_then(|spec| spec.labels.get(RUN_IMAGE_LABEL));
+    earlier.is_none_or(|earlier| earlier.split(' ').next() != Some(image)).then(|| image.to_owned())
+}
+
 /// Makes the change take a restore point for a service that keeps its `present` image.
-fn request_point(change: &mut Change<'_>, name: &str, present: &Service, version: u64) {
+fn request_point(change: &mut Change<'_>, name: &str, present: &Service, request: String) {
     let Some(wanted) = change.stack.spec.services.get_mut(name) else { return };
-    wanted.labels.insert(POINT_REQUEST_LABEL.to_owned(), format!("after-version-{version}"));
+    wanted.labels.insert(RUN_IMAGE_LABEL.to_owned(), request);
     let running = present.spec.as_ref().and_then(|spec| spec.template.as_ref()?.container.as_ref());
     let container = wanted.template.as_mut().and_then(|template| template.container.as_mut());
     if let Some((container, running)) = container.zip(running) {
@@ -89,8 +100,7 @@ async fn prepare_service(
             return Ok(None);
         }
         let has_only_new_image = planned.is_some_and(|planned| {
-            let others =
-                planned.settings.iter().filter(|other| !other.setting.ends_with(POINT_REQUEST_LABEL));
+            let others = planned.settings.iter().filter(|other| !other.setting.ends_with(RUN_IMAGE_LABEL));
             Vec::from_iter(others.map(|other| other.setting.as_str())) == ["image"]
         });
         // A new major version of a database must not open the data without the question and the restore
@@ -103,11 +113,12 @@ async fn prepare_service(
         if runs && has_only_new_image && !is_risky && image.is_some() {
             invocation.client.check_one_off_image_level().await?;
             eprintln!("note: the run has the new image of {name}, which keeps its own until the next up");
-            // The run may be a migration, and is no release that would take a point.
-            if plan.point.as_ref().is_some_and(|point| !point.data.is_empty()) {
-                request_point(change, name, present, plan.version);
-            } else {
-                change.leave_out(&BTreeSet::from([name.to_owned()]));
+            let has_data = plan.point.as_ref().is_some_and(|point| !point.data.is_empty());
+            let releases = list_releases(invocation.client, &change.stack.spec.name).await?;
+            match image.as_deref().and_then(|image| choose_point_request(present, image, &releases)) {
+                // The run may be a migration, and is no release that would take a point.
+                Some(request) if has_data => request_point(change, name, present, request),
+                _ => change.leave_out(&BTreeSet::from([name.to_owned()])),
             }
             return Ok(image);
         }

@@ -95,6 +95,10 @@ pub(super) fn find_target(
 fn find_point<'a>(state: &'a State, volume: &Volume, release: &str) -> Result<VolumePoint<'a>, Status> {
     let mut points = list_volume_points(state, &volume.name);
     points.retain(|found| found.point.is_kept());
+    // After a rename, the numbers of the removed stack would stand for other data than the history shows.
+    if points.iter().any(|found| state.stack(found.stack).is_some()) {
+        points.retain(|found| state.stack(found.stack).is_some());
+    }
     points.sort_by_key(|found| volume.stack.as_deref() != Some(found.stack));
     let mut numbered = Vec::new();
     for found in points {

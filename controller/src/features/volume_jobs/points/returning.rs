@@ -24,8 +24,12 @@ use wharf_proto::v1::{PointReturn, StepFailure, point_step, volume_step::Step};
 async fn open_with_repositories(job: &Job, point: &RestorePoint) -> Result<Vec<OpenData>> {
     let mut opened = open_all(job, &point.data).await?;
     for open in &mut opened {
-        if let Some(step) = open_repository(job, &open.entry.data) {
-            open.run(step).await?;
+        if let Some(step) = open_repository(job, &open.entry.data)
+            && let Err(error) = open.run(step).await
+        {
+            // The error has ended the stream. A point that has all files on the node needs no repository.
+            job.send_note(format!("going on without the repository: {error:#}"));
+            *open = OpenData::open(job, &open.entry).await?;
         }
     }
     Ok(opened)

@@ -1,7 +1,9 @@
 //! Decides whether a new release has a point, and whether that is quiet.
 
 use super::{
-    application::{Graph, Names, can_run, find_lost_task, find_other_writer, is_entry, is_server},
+    application::{
+        Graph, Names, can_run, find_lost_task, find_other_writer, is_entry, is_server, mounts_any,
+    },
     coverage::{Coverage, find_coverage, is_host_path, list_own_nodes, read_wish},
     legacy,
     newcomers::{Predecessors, gains_data_of_other_image},
@@ -10,8 +12,8 @@ use super::{
 use crate::{
     event::Event,
     model::{
-        DataId, FailureAction, Gap, HeldService, ImageParts, Mode, POINT_REQUEST_LABEL, PointData, PointStep,
-        Progress, Release, ReleaseOrigin, ReleaseOutcome, RestorePoint, RestoredPoint, ReturnObstacle,
+        DataId, FailureAction, Gap, HeldService, ImageParts, Mode, PointData, PointStep, Progress,
+        RUN_IMAGE_LABEL, Release, ReleaseOrigin, ReleaseOutcome, RestorePoint, RestoredPoint, ReturnObstacle,
         Service, ServiceName, ServiceSpec, Stack, has_same_digest,
     },
     state::State,
@@ -40,9 +42,9 @@ fn is_renewed(state: &State, name: &ServiceName, earlier: &ServiceSpec, wanted: 
 
 /// Returns whether a change asks for a point, because a single container is about to get another image.
 fn requests_point(state: &State, earlier: &ServiceSpec, wanted: &ServiceSpec) -> bool {
-    let request = wanted.labels.get(POINT_REQUEST_LABEL);
+    let request = wanted.labels.get(RUN_IMAGE_LABEL);
     request.is_some()
-        && request != earlier.labels.get(POINT_REQUEST_LABEL)
+        && request != earlier.labels.get(RUN_IMAGE_LABEL)
         && read_wish(wanted) != Some(false)
         && !legacy::is_old(state)
 }
@@ -142,7 +144,8 @@ impl<'a> Plan<'a> {
             return has_own_data.then(|| self.skip(coverage.gaps, Some(affected)));
         }
         let affected = if has_own_data { affected } else { BTreeSet::new() };
-        let members = graph.find_application(&renewed, &affected);
+        let mut members = graph.find_application(&renewed, &affected);
+        reach.drop_others(&graph, &renewed, &mut members);
         // The new version may not start without them, although `depends_on` does not say so.
         let databases = graph.select(|own| {
             let name = &*own.name.service;
@@ -158,7 +161,13 @@ impl<'a> Plan<'a> {
         };
         let undeclared = self.find_undeclared(&graph, &point);
         self.decide_on_return(&graph, &predecessors, &mut point, undeclared);
+        // That run may have been the migration, so the way back is the point before it.
+        let follows_run = graph.list(&renewed).into_iter().any(|service| {
+            self.find_earlier(service).is_some_and(|earlier| earlier.labels.contains_key(RUN_IMAGE_LABEL))
+        });
+        point.follows_failure |= follows_run;
         let reasons = [
+            (follows_run, ReturnObstacle::EarlierRun),
             (!has_own_data, ReturnObstacle::NoOwnData),
             (is_unwritten, ReturnObstacle::Unwritten),
             (self.first == 1, ReturnObstacle::NoEarlierVersion),
@@ -246,6 +255,13 @@ impl<'a> Plan<'a> {
                 || mounts.any(|mount| data.iter().any(|own| self.state.is_same_data(own, &mount.data)))
         });
         let mut members = graph.find_application(&readers, &data);
+        if earlier.affected.is_some() {
+            let own = graph.select(|service| {
+                earlier.services.contains_key(&*service.name.service)
+                    || mounts_any(self.state, service, &data)
+            });
+            Reach::find(self.state, &graph, &own).drop_others(&graph, &own, &mut members);
+        }
         members.extend(readers);
         let restores = RestoredPoint {
             release: source,

@@ -37,6 +37,12 @@ pub(super) struct Reach<'a> {
 }
 
 impl<'a> Reach<'a> {
+    /// Removes the services of other applications from `members`, unless they depend on one of `own`.
+    pub(super) fn drop_others(&self, graph: &Graph<'a>, own: &Names<'a>, members: &mut Names<'a>) {
+        let dependents = graph.add_dependents(&self.related.union(own).copied().collect());
+        members.retain(|name| !self.all.contains(name) || dependents.contains(name));
+    }
+
     pub(super) fn find(state: &State, graph: &Graph<'a>, renewed: &Names<'a>) -> Self {
         let uses = Uses::find(graph);
         let is_job = |own: &Service| own.spec.mode.is_job() || is_one_shot(state, own);

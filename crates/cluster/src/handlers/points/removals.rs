@@ -42,7 +42,12 @@ fn derive_release(state: &State, stack: &Arc<str>, events: &[Event]) -> Option<E
         changes.push(event.clone());
     }
     let recorded = record_release(state, ReleaseOrigin::Removal, changes);
-    recorded.into_iter().find(|event| matches!(event, Event::ReleaseBegan { .. }))
+    let mut began = recorded.into_iter().find(|event| matches!(event, Event::ReleaseBegan { .. }))?;
+    if let Event::ReleaseBegan { release, .. } = &mut began {
+        // Users would read that the volumes are removed.
+        Arc::make_mut(release).objects.clear();
+    }
+    Some(began)
 }
 
 /// Returns the first release that the data has not seen: the last one, or the removal that precedes it. The

@@ -57,6 +57,8 @@ impl Group {
         match release.outcome {
             _ if point.is_automatic() => Group::FailedData,
             _ if point.restores.is_some() => Group::Return,
+            // Further runs with new images must not push out the point before the first one.
+            _ if point.follows_failure && point.services.is_empty() => Group::FailedRetry,
             ReleaseOutcome::Undone if !release.has_worked() => Group::UndoneAttempt,
             ReleaseOutcome::Good | ReleaseOutcome::Undone if undoes_failure => Group::UndoneAttempt,
             ReleaseOutcome::Good | ReleaseOutcome::Undone => Group::Update,

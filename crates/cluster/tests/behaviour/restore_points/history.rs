@@ -1,7 +1,7 @@
 //! A point lives as long as it was promised, however many releases follow.
 
 use super::*;
-use wharf_cluster::level::Level;
+use wharf_cluster::{level::Level, model::RUN_IMAGE_LABEL};
 
 fn create_pair(wiki: &str, web: &str) -> StackSpec {
     edit(create_wiki(wiki), "worker", |worker| {
@@ -27,6 +27,18 @@ fn a_point_of_level_9_is_inspected_until_it_is_complete() {
     }
     assert_eq!(list_chores(&world.state, world.now), []);
     assert_eq!(name_all(&return_to(&mut world, None).data), ["shop_db", "shop_uploads"]);
+}
+
+#[test]
+fn the_way_back_is_the_point_before_the_first_run_with_a_new_image() {
+    let mut world = start_wiki(1);
+    for build in 2..7 {
+        let label = (RUN_IMAGE_LABEL.to_owned(), format!("wiki:{build}"));
+        apply(&mut world, edit(create_wiki("wiki:1"), "app", |app| app.labels.extend([label])));
+    }
+    apply(&mut world, create_wiki("wiki:6"));
+    assert_eq!(get_point(&world).obstacle, Some(ReturnObstacle::EarlierRun));
+    assert_eq!(return_to(&mut world, None).to, 1);
 }
 
 #[test]

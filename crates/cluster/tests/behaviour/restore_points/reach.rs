@@ -83,6 +83,18 @@ fn the_data_of_another_application_is_kept_but_does_not_return() {
 }
 
 #[test]
+fn a_return_stops_no_service_of_another_application() {
+    let mut world = create_world(1);
+    apply(&mut world, add_blog(create_wiki("wiki:1"), "blog:1"));
+    let list_tasks =
+        |world: &World| ["blog", "blogdb", "mailer"].map(|own| world.running(&format!("shop/{own}"))[0].id);
+    let tasks = list_tasks(&world);
+    apply(&mut world, add_blog(create_wiki("wiki:2"), "blog:1"));
+    return_to(&mut world, None);
+    assert_eq!(list_tasks(&world), tasks);
+}
+
+#[test]
 fn a_return_past_the_update_of_another_application_has_its_data_too() {
     let mut world = create_world(1);
     for (wiki, blog) in [("wiki:1", "blog:1"), ("wiki:2", "blog:1"), ("wiki:2", "blog:2")] {
