@@ -78,8 +78,8 @@ fn find_mergeable(state: &State, stack: &Stack, releases: &[Arc<Release>]) -> Op
         let (release, next) = (&releases[*position], &releases[position + 1]);
         // A rollback tells that later data does not fit the release which it has taken back.
         let is_evidence = release.origin == ReleaseOrigin::Rollback && release.undoes.iter().any(is_listed);
-        !(is_open(release) || is_open(next) || is_evidence || is_needed_by_point(releases, *position))
-            && !has_needed_baseline(state, stack, next)
+        let is_needed = is_needed_by_point(releases, *position) || has_needed_baseline(state, stack, next);
+        !(is_open(release) || is_open(next) || is_evidence || is_needed)
     })
 }
 
