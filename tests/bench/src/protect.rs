@@ -1,6 +1,7 @@
 //! Costs of backups and restore points, for a small database beside many files that do not change.
 
 mod copies;
+mod own_build;
 
 use crate::report::{Report, Spread, report_times};
 use anyhow::{Context, Result, ensure};
@@ -219,6 +220,7 @@ pub fn measure(args: &ProtectArgs, report: &mut Report) -> Result<()> {
         }
         if is_wanted("points") {
             measure_points(&wiki, args.rounds, &case, report)?;
+            own_build::measure(&wiki, args.rounds, &case, report)?;
         }
     }
     Ok(())

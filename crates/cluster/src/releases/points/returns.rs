@@ -444,6 +444,12 @@ fn check_data(
     }
     for entry in data {
         let (data, node) = (&entry.data, state.node_name(entry.node));
+        if matches!(data, DataId::Volume(_)) && !state.has_data_of_point(entry) {
+            return refuse(format!(
+                "volume {data} has been removed, and its part of the restore point with it; restore a backup \
+                 instead"
+            ));
+        }
         if !state.is_in_place(entry) {
             return refuse(format!(
                 "the restore point of {data} has stayed on node {node}, which no longer has that data; restore \
