@@ -9,6 +9,7 @@ use tokio::net::UnixStream;
 use tokio::sync::mpsc;
 use tokio_util::io::ReaderStream;
 use tonic::Streaming;
+use wharf_engine::Lingering;
 use wharf_proto::v1::EngineData;
 
 /// Largest number of bytes in a message.
@@ -22,7 +23,7 @@ pub(crate) async fn copy_connection(
     sender: mpsc::Sender<EngineData>,
     mut responses: Streaming<EngineData>,
 ) {
-    let (from_client, mut to_client) = stream.into_split();
+    let (from_client, mut to_client) = tokio::io::split(Lingering::new(stream));
     let mut chunks = ReaderStream::with_capacity(from_client, CHUNK_BYTES);
     let sending = async move {
         // An error counts as the end of the client's data.

@@ -8,6 +8,8 @@ mod shell;
 mod terminal;
 pub(crate) mod usage;
 
+use std::time::Duration;
+
 use futures::{
     SinkExt, StreamExt,
     stream::{SplitSink, SplitStream},
@@ -33,6 +35,8 @@ use crate::{
 
 /// Largest message of a browser in bytes. The script of the shell splits longer input.
 const MAX_MESSAGE_BYTES: usize = 32 << 10;
+/// Longest wait for the browser's answer to the end of a WebSocket.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 type Socket = WebSocketStream<TokioIo<Upgraded>>;
 /// Messages of the browser.
@@ -67,16 +71,18 @@ pub(crate) fn accept(
             .read_buffer_size(4096)
             .max_message_size(Some(MAX_MESSAGE_BYTES))
             .max_frame_size(Some(MAX_MESSAGE_BYTES));
-        let (output, input) =
+        let (output, mut input) =
             Socket::from_raw_socket(TokioIo::new(connection), Role::Server, Some(config)).await.split();
         let mut output = Output(output);
         match route.page.as_str() {
-            "shell" => shell::serve(&visitor, &route.query, input, &mut output).await,
-            "logs" => run_while_open(input, logs::serve(&visitor, &route.query, &mut output)).await,
-            _ => run_while_open(input, refresh::serve(&visitor, &route, &mut output)).await,
+            "shell" => shell::serve(&visitor, &route.query, &mut input, &mut output).await,
+            "logs" => run_while_open(&mut input, logs::serve(&visitor, &route.query, &mut output)).await,
+            _ => run_while_open(&mut input, refresh::serve(&visitor, &route, &mut output)).await,
         }
         // Fails if the browser has left.
         let _ = output.0.close().await;
+        // Unread keys would reset the connection, which drops the last messages.
+        let _ = tokio::time::timeout(CLOSE_TIMEOUT, discard_input(&mut input)).await;
     });
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
@@ -88,9 +94,13 @@ pub(crate) fn accept(
 }
 
 /// Runs `work` until it ends or the browser closes the WebSocket. Messages from the browser are discarded.
-async fn run_while_open(mut input: Input, work: impl Future<Output = ()>) {
+async fn run_while_open(input: &mut Input, work: impl Future<Output = ()>) {
     tokio::select! {
         () = work => {}
-        () = async { while let Some(Ok(_)) = input.next().await {} } => {}
+        () = discard_input(input) => {}
     }
+}
+
+async fn discard_input(input: &mut Input) {
+    while let Some(Ok(_)) = input.next().await {}
 }

@@ -8,7 +8,7 @@ use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use crate::{engine::Engine, route};
+use crate::{engine::Engine, lingering::Lingering, route};
 
 /// Longest time until a client has sent the headers of its next request. It is long, because clients keep
 /// idle connections for later requests.
@@ -29,7 +29,7 @@ where
         .header_read_timeout(HEADER_TIMEOUT)
         // Scripts search for names such as `Api-Version`.
         .title_case_headers(true)
-        .serve_connection(TokioIo::new(stream), service)
+        .serve_connection(TokioIo::new(Lingering::new(stream)), service)
         .with_upgrades();
     if let Err(error) = connection.await {
         tracing::debug!(%error, "connection ended");

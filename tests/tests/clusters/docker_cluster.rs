@@ -1,7 +1,7 @@
 //! Sessions of users with `docker` at the endpoint of the cluster, which controllers serve.
 
 use std::{collections::BTreeSet, fs, path::Path, thread};
-use wharf_tests::{Cluster, Docker, Host, Options, import_busybox, wait_for, wait_until};
+use wharf_tests::{Cluster, Docker, Host, Options, SlowLink, import_busybox, wait_for, wait_until};
 
 fn start_cluster(controllers: u8) -> (Cluster, String) {
     let cluster = Cluster::start_with(Options { controllers, ..Options::default() });
@@ -111,6 +111,36 @@ fn a_container_with_the_socket_gets_the_endpoint_that_created_it() {
     let mut all: Vec<String> = list(&everywhere).lines().map(str::to_owned).collect();
     all.sort();
     assert_eq!(all, ["local@a1", "on-a2", "on-a3"]);
+}
+
+#[test]
+fn streams_are_complete_over_a_slow_link() {
+    const SIZE: usize = 1_000_000;
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
+    let image = import_busybox(&cluster, "1");
+    let link = SlowLink::start(cluster.client_host(), &cluster.controller_addresses()[0]);
+    let docker = cluster.docker_at(&link.address);
+    let write = format!("yes 123456789 | head -c {SIZE}");
+    docker.run_ok(&["run", "-d", "--name", "idle", &image, "sleep", "1d"]);
+    docker.run_ok(&["create", "--name", "once", &image, "sh", "-c", &write]);
+    docker.run_ok(&["exec", "idle", "sh", "-c", &format!("{write} >/file")]);
+    let commands = [
+        docker.command(&["exec", "idle", "cat", "/file"]),
+        docker.command(&["exec", "-i", "idle", "cat", "/file"]),
+        docker.command(&["run", "--rm", &image, "sh", "-c", &write]),
+        docker.command(&["run", "--rm", "-i", &image, "sh", "-c", &write]),
+        docker.command(&["start", "-a", "once"]),
+        docker.command(&["logs", "once"]),
+        cluster.client_command(&["--controller", &link.address, "exec", "run/idle", "cat", "/file"]),
+    ];
+    for mut command in commands {
+        // With `-i`, input still arrives when the program has ended.
+        let endless = fs::File::open("/dev/zero").expect("the device exists");
+        let output = command.stdin(endless).output().expect("nsenter can be run");
+        let errors = String::from_utf8_lossy(&output.stderr);
+        assert_eq!((output.status.code(), output.stdout.len()), (Some(0), SIZE), "{command:?}: {errors}");
+    }
+    assert!(docker.run_ok(&["cp", "idle:/file", "-"]).contains(&"123456789\n".repeat(SIZE / 10)));
 }
 
 #[test]

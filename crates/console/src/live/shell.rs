@@ -47,7 +47,7 @@ const SIGHUP: i32 = 1;
 /// Longest wait for the end of a shell whose page was closed.
 const HANGUP_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(super) async fn serve(visitor: &Visitor, query: &Fields, input: Input, output: &mut Output) {
+pub(super) async fn serve(visitor: &Visitor, query: &Fields, input: &mut Input, output: &mut Output) {
     let state = run_shell(visitor, query.get("task"), input, output)
         .await
         .unwrap_or_else(|status| status.message().to_owned());
@@ -55,7 +55,7 @@ pub(super) async fn serve(visitor: &Visitor, query: &Fields, input: Input, outpu
 }
 
 /// Returns how the shell has ended.
-async fn run_shell(visitor: &Visitor, task: &str, mut input: Input, output: &mut Output) -> Result<String> {
+async fn run_shell(visitor: &Visitor, task: &str, input: &mut Input, output: &mut Output) -> Result<String> {
     let size = input.next().await.and_then(|message| Size::parse(message.ok()?.to_text().ok()?));
     let size =
         size.ok_or_else(|| Status::invalid_argument("the first message must be the size of the terminal"))?;
@@ -98,7 +98,7 @@ async fn run_shell(visitor: &Visitor, task: &str, mut input: Input, output: &mut
 }
 
 async fn forward_input(
-    mut input: Input,
+    input: &mut Input,
     shell: &mpsc::Sender<ClientFrame>,
     terminal: &Mutex<Terminal>,
     changed: &Notify,
