@@ -129,7 +129,6 @@ fn lock(directory: &Path) -> Result<Flock<File>> {
 
 /// Enters the namespaces of a process. Inside them, this user is root.
 fn enter_namespaces(pid: i32, has_own_network: bool) -> Result<()> {
-    let current_dir = env::current_dir().context("cannot determine the current directory")?;
     let mut namespaces = vec![
         ("user", CloneFlags::CLONE_NEWUSER),
         ("mnt", CloneFlags::CLONE_NEWNS),
@@ -152,8 +151,5 @@ fn enter_namespaces(pid: i32, has_own_network: bool) -> Result<()> {
     for (file, kind) in files {
         setns(file, kind).context("cannot enter the agent's namespaces")?;
     }
-    setgroups(&[]).context("cannot drop the user's supplementary groups")?;
-    // Entering a mount namespace changes the current directory to its root.
-    env::set_current_dir(&current_dir)
-        .with_context(|| format!("cannot return to the directory {}", current_dir.display()))
+    setgroups(&[]).context("cannot drop the user's supplementary groups")
 }

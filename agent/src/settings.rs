@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use anyhow::{Context, Result};
 use wharf_identity::JoinToken;
 use wharf_image::{DiskThresholds, RegistrySettings};
 use wharf_runtime::logs::LogDriver;
@@ -80,6 +81,38 @@ pub struct Settings {
     pub metrics: Option<(SocketAddr, PathBuf)>,
     /// Time for containers to stop when the machine shuts down; if zero, the agent does not stop them.
     pub shutdown_timeout: Duration,
+}
+
+impl Settings {
+    /// Resolves relative paths, because the agent leaves the directory in which it was started.
+    pub(crate) fn make_paths_absolute(&mut self) -> Result<()> {
+        let single = [
+            &mut self.data_dir,
+            &mut self.run_dir,
+            &mut self.shim,
+            &mut self.resolv_conf,
+            &mut self.cni_lists,
+        ];
+        let optional = [
+            self.registries.docker_config.as_mut(),
+            self.docker_socket.as_mut(),
+            self.metrics.as_mut().map(|(_, token_file)| token_file),
+        ];
+        let lists = [
+            &mut self.registry_cas,
+            &mut self.cni_plugins,
+            &mut self.cdi_specs,
+            &mut self.shared_dirs,
+            &mut self.plugin_dirs,
+        ];
+        let all = single.into_iter().chain(optional.into_iter().flatten()).chain(lists.into_iter().flatten());
+        for path in all.filter(|path| path.is_relative()) {
+            *path = std::path::absolute(&*path).with_context(|| {
+                format!("cannot find {} from the current directory: give an absolute path", path.display())
+            })?;
+        }
+        Ok(())
+    }
 }
 
 /// Way to create the root filesystem of a container from the layers of its image.

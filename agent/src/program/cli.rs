@@ -317,15 +317,16 @@ impl Cli {
         }
     }
 
-    /// Converts the arguments into the agent's settings.
+    /// Converts the arguments into the agent's settings, whose paths are absolute.
     ///
     /// # Errors
-    /// If the join token cannot be read, or the machine has no usable host name and no name is given.
+    /// If the join token cannot be read, the machine has no usable host name and no name is given, or a path
+    /// is relative to a deleted directory.
     pub fn settings(&self) -> Result<Settings> {
         let join_token = if self.action() == Action::Run { self.join_token()? } else { None };
         // A user may lower only the high threshold, below the default of the low one.
         let image_gc_low = self.image_gc_low.min(self.image_gc_high);
-        Ok(Settings {
+        let mut settings = Settings {
             join_addresses: self.join.clone(),
             join_token,
             data_dir: self.data_dir.clone(),
@@ -359,7 +360,9 @@ impl Cli {
             docker_socket: self.docker_socket(),
             metrics: self.metrics_listen.zip(self.metrics_token_file.clone()),
             shutdown_timeout: Duration::from_secs(self.shutdown_seconds),
-        })
+        };
+        settings.make_paths_absolute()?;
+        Ok(settings)
     }
 
     fn docker_socket(&self) -> Option<PathBuf> {
@@ -436,6 +439,7 @@ mod tests {
         assert_eq!(socket(&[]), Some(PathBuf::from("/r/docker.sock")));
         assert_eq!(socket(&["--docker-socket", "/s"]), Some(PathBuf::from("/s")));
         assert_eq!(socket(&["--docker-socket", "none"]), None);
+        assert_eq!(socket(&["--docker-socket", "s"]), Some(std::env::current_dir().unwrap().join("s")));
         for invalid in [["--label", "disk"], ["--bridge", "0x"], ["--bridge-subnet", "10.0.0.0"]] {
             assert!(Cli::try_parse_from(["wharf-agent", invalid[0], invalid[1]]).is_err(), "{invalid:?}");
         }

@@ -41,6 +41,8 @@ pub fn run_program(version: &'static str) -> anyhow::Result<()> {
         Some(Command::Reset { .. }) | None => {}
     }
     let settings = cli.settings()?;
+    // Each exec and health check would fail once somebody deletes the directory of the start.
+    std::env::set_current_dir("/").context("cannot change to the directory /")?;
     // This must happen before the first thread is started: a process with several threads cannot change its
     // user namespace.
     let namespaces = if cli.rootless { Some(rootless::enter(&settings)?) } else { None };

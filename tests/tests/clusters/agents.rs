@@ -34,6 +34,9 @@ fn containers_survive_their_agent() {
     let image = import_busybox(&cluster, "1");
     cluster.apply(&stack::sleeper(&image, 6));
     let before = cluster.wait_for_running("idle/sleeper", 6, 60);
+    // The directory of the start may be deleted later.
+    let directory = format!("/proc/{}/cwd", cluster.agent(0).expect("the agent runs").pid());
+    assert_eq!(fs::read_link(directory).expect("read a link"), Path::new("/"));
 
     cluster.kill_agent(0);
     for pid in before.iter().filter_map(|task| task.pid) {
