@@ -90,6 +90,12 @@ impl Contexts {
         Contexts { directory }
     }
 
+    /// Returns the directory for the backups that the client writes by itself. It may not exist yet.
+    #[must_use]
+    pub fn locate_backups(&self) -> PathBuf {
+        self.directory.join("backups")
+    }
+
     fn path(&self, name: &str) -> Result<PathBuf> {
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
         if name.is_empty() || name.starts_with('.') || !name.chars().all(is_allowed) {

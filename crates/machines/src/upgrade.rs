@@ -72,6 +72,7 @@ pub async fn upgrade(client: &Client, args: &Upgrade, cluster: &dyn ClusterSteps
     let staged = async {
         run_all(restarting.iter().filter(|step| step.work.installs).map(|step| step.stage(&release, &level)))
             .await?;
+        std::fs::create_dir_all(&args.backup_dir).map_err(Failure::of_file("create", &args.backup_dir))?;
         let time = jiff::Timestamp::now().strftime("%Y%m%dT%H%M%SZ");
         let file = args.backup_dir.join(format!("wharf-{time}.bak"));
         cluster.write_backup(client, &file).await

@@ -132,9 +132,9 @@ pub struct Upgrade {
     /// Stop before the last step, so that you can still go back
     #[arg(long)]
     pub no_finish: bool,
-    /// Directory for the backup
-    #[arg(long, value_name = "DIR", default_value = ".")]
-    pub backup_dir: PathBuf,
+    /// Directory for the backup [default: backups, in the client's configuration directory]
+    #[arg(long, value_name = "DIR")]
+    pub backup_dir: Option<PathBuf>,
     /// Print the plan, and change nothing
     #[arg(long)]
     pub dry_run: bool,

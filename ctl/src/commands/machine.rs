@@ -4,6 +4,7 @@
 use crate::{
     cli::{AddMachines, Doctor, JoinCommand, MachineCommand, RemoveMachine, RestoreOnMachine, Upgrade},
     client::Client,
+    contexts::Contexts,
     failure::Result,
     login::GlobalOptions,
     steps::{
@@ -57,6 +58,11 @@ fn convert_addition(args: AddMachines) -> options::AddMachines {
 /// Runs `wharf upgrade`.
 pub(super) async fn upgrade(client: &Client, args: Upgrade, limit: WaitLimit) -> Result<()> {
     let Upgrade { from, ssh, skip, no_finish, backup_dir, dry_run, yes } = args;
+    // The backup has the CA's key, which `git add .` or a build would take from the current directory.
+    let backup_dir = match backup_dir {
+        Some(directory) => directory,
+        None => Contexts::open()?.locate_backups(),
+    };
     let args = options::Upgrade { from, ssh, skip, no_finish, backup_dir, dry_run, yes };
     upgrade::upgrade(client, &args, &Steps { limit }).await
 }
