@@ -280,9 +280,11 @@ impl<'a> Field<'a> {
         }
     }
 
-    /// Returns an integer in decimal, octal (`0` or `0o`) or hexadecimal (`0x`) notation.
+    /// Returns an integer in decimal, octal (`0` or `0o`) or hexadecimal (`0x`) notation, or one that is
+    /// written as `2.0`.
     pub(super) fn parse_integer(&self, report: &mut Report, range: RangeInclusive<i64>) -> Option<i64> {
-        let Some(number) = self.node.as_text().and_then(parse_integer) else {
+        let parse = |text| parse_integer(text).or_else(|| parse_whole_float(text));
+        let Some(number) = self.node.as_text().and_then(parse) else {
             self.report_unexpected(report, "a whole number");
             return None;
         };
@@ -438,4 +440,13 @@ pub(super) fn parse_integer(text: &str) -> Option<i64> {
     }
     let number = i64::from_str_radix(digits, radix).ok()?;
     Some(if negative { -number } else { number })
+}
+
+/// Parses a whole number with a point or an exponent, as programs write numbers into JSON.
+fn parse_whole_float(text: &str) -> Option<i64> {
+    /// Magnitude from which a float no longer tells neighbouring integers apart.
+    const EXACT_LIMIT: f64 = (1_u64 << f64::MANTISSA_DIGITS) as f64;
+    let number: f64 = text.parse().ok()?;
+    let is_whole = text.contains(['.', 'e', 'E']) && number.fract() == 0.0 && number.abs() < EXACT_LIMIT;
+    is_whole.then_some(number as i64)
 }

@@ -62,29 +62,34 @@ fn parse_words(field: &Field<'_>, report: &mut Report) -> Vec<String> {
     words
 }
 
-/// Parses `extra_hosts` to names with their addresses.
+/// Parses `extra_hosts` to names with their addresses. An entry can have several, separated by commas.
 pub(super) fn parse_extra_hosts(field: &Field<'_>, report: &mut Report) -> Vec<(String, String)> {
     let mut hosts = Vec::new();
     for item in field.parse_items(report) {
         let Some(text) = item.parse_text(report) else { continue };
         // `normalise::hosts` has converted all forms to `name=address`.
         let Some((host, address)) = text.split_once('=') else { continue };
-        let without_brackets =
-            address.strip_prefix('[').and_then(|address| address.strip_suffix(']')).unwrap_or(address);
         if address.is_empty() {
             let hint = "add an address, or remove the entry";
             item.warn(report, "is ignored because it has no address", hint);
         } else if !is_host_name(host) {
             item.error(report, format_args!("{host:?} is not a valid host name"));
-        } else if address == HOST_GATEWAY {
-            hosts.push((host.to_owned(), address.to_owned()));
-        } else if let Ok(address) = without_brackets.parse::<IpAddr>() {
-            hosts.push((host.to_owned(), address.to_string()));
+        } else if let Some(all) = address.split(',').map(parse_host_address).collect::<Option<Vec<_>>>() {
+            hosts.extend(all.into_iter().map(|address| (host.to_owned(), address)));
         } else {
             item.error(report, format_args!("{address:?} is not an IP address"));
         }
     }
     hosts
+}
+
+fn parse_host_address(text: &str) -> Option<String> {
+    let text = text.trim();
+    if text == HOST_GATEWAY {
+        return Some(text.to_owned());
+    }
+    let without_brackets = text.strip_prefix('[').and_then(|text| text.strip_suffix(']')).unwrap_or(text);
+    without_brackets.parse::<IpAddr>().ok().map(|address| address.to_string())
 }
 
 fn parse_host_name(field: &Field<'_>, what: &str, report: &mut Report) -> Option<String> {

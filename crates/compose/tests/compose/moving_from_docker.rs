@@ -1,6 +1,6 @@
 //! Tests of files that were written for Docker Compose or Swarm, and rely on how these read them.
 
-use crate::common::{Files, load_all, load_project};
+use crate::common::{Files, load_all, load_diagnostics, load_project};
 use wharf_cluster::model::RestartCondition;
 use wharf_compose::{Loaded, NetworkMode};
 
@@ -34,6 +34,27 @@ fn scalars_become_the_text_that_docker_compose_passes_on() {
         warnings(&loaded)
             .contains("environment.VERSION: stays 1.10, but Docker Compose changes this number to 1.1")
     );
+}
+
+#[test]
+fn a_whole_number_can_have_a_point() {
+    let write = |number: &str| format!("services: {{a: {{image: a, deploy: {{replicas: {number}}}}}}}");
+    for number in ["20.0", "20.", "2e1", "2.0E+1"] {
+        assert_eq!(load_project(&write(number)).services["a"].deploy.replicas, Some(20), "{number}");
+    }
+    for number in ["2.5", "1e99", ".inf", "089"] {
+        assert!(load_diagnostics(&write(number)).contains("expected a whole number"), "{number}");
+    }
+}
+
+#[test]
+fn an_extra_host_can_have_several_addresses() {
+    let write = |host: &str| format!("services: {{a: {{image: a, extra_hosts: ['{host}']}}}}");
+    let project = load_project(&write("db=192.0.2.7,[2001:db8::8]"));
+    let hosts = &project.services["a"].container.extra_hosts;
+    let hosts = Vec::from_iter(hosts.iter().map(|(name, address)| format!("{name} {address}")));
+    assert_eq!(hosts, ["db 192.0.2.7", "db 2001:db8::8"]);
+    assert!(load_diagnostics(&write("db=192.0.2.7,b")).contains("is not an IP address"));
 }
 
 #[test]
