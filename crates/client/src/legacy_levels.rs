@@ -68,6 +68,19 @@ impl Client {
         )))
     }
 
+    /// Checks that the controllers can replace containers without their files. Older ones would keep them.
+    ///
+    /// # Errors
+    /// As [`Client::check_stack_level`].
+    pub async fn check_recreation_level(&self) -> Result<()> {
+        let needed = Level::RECREATIONS;
+        let Some(level) = self.find_level_below(needed).await? else { return Ok(()) };
+        Err(Error::failed(format!(
+            "--force-recreate needs feature level {needed}, and the cluster has level {level}: finish its \
+             upgrade, or restart the services, which keeps their files"
+        )))
+    }
+
     /// Returns the cluster's feature level if it is below `needed`.
     async fn find_level_below(&self, needed: Level) -> Result<Option<u32>> {
         let controllers: Vec<Controller> = self.list(&list_request(Kind::Controller)).await?;

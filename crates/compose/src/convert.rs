@@ -143,6 +143,7 @@ fn convert_service(project: &compose::Project, service: &compose::Service) -> Re
             },
             // Number of requested restarts, which the cluster counts.
             restarted: 0,
+            recreated: 0,
         },
         update: update(&deploy.update_config),
         rollback: update(&deploy.rollback_config),

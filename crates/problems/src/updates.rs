@@ -271,7 +271,7 @@ fn suspect_rollout(problem: &mut Problem, state: &State, service: &Service, now:
     // Reverting that would not help, so the templates are compared without the counter.
     let previous = service.templates.get(&update.from).map(|template| {
         let mut previous = (*template.spec).clone();
-        previous.restarted = service.spec.template.restarted;
+        previous.copy_counters(&service.spec.template);
         previous
     });
     if previous.is_none_or(|previous| previous == service.spec.template) {

@@ -191,7 +191,7 @@ pub struct Up {
     /// Leave the dependencies as they are
     #[arg(long)]
     pub no_deps: bool,
-    /// Also restart the services that have not changed
+    /// Also replace the containers that have not changed, and delete their own files
     #[arg(long)]
     pub force_recreate: bool,
     /// Remove the services that the files no longer have

@@ -313,6 +313,7 @@ impl TryFrom<v1::TaskTemplate> for TaskTemplate {
             restart: restart.map_err(|error: Invalid| error.within("restart_policy"))?,
             placement: placement.map_err(|error: Invalid| error.within("placement"))?,
             restarted: message.restarted,
+            recreated: message.recreated,
         })
     }
 }
@@ -325,6 +326,7 @@ impl From<&TaskTemplate> for v1::TaskTemplate {
             restart: Some((&template.restart).into()),
             placement: Some((&template.placement).into()),
             restarted: template.restarted,
+            recreated: template.recreated,
         }
     }
 }

@@ -111,13 +111,16 @@ fn a_stack_restarts_as_one_release_in_the_order_of_its_dependencies() {
     for (line, app_version, origins) in [
         ("restart order/", 1, &["restart"][..]),
         (&format!("compose -f {file} restart"), 1, &["restart"]),
-        (&recreate, 1, &["restart"]),
-        (&recreate, 2, &["restart", "apply", "restart"]),
+        (&recreate, 1, &["apply"]),
+        (&recreate, 2, &["apply"]),
     ] {
         cluster.write_file("order.yaml", &create_ordered_stack(&image, app_version));
         let earlier = list_origins().len();
+        cluster.run_line("exec order/db touch /tmp/server.pid");
         cluster.run_line(line);
         assert_eq!(list_origins()[earlier..], *origins, "{line}");
+        let files = cluster.run_line("exec order/db ls /tmp");
+        assert!(line != recreate || !files.contains("server.pid"), "{line}: {files}");
         let previous = std::mem::replace(&mut text, cluster.run_line("exec order/db cat /tmp/text"));
         assert_ne!(text, previous, "{line}");
         for service in ["order/api", "order/app"] {

@@ -42,7 +42,7 @@ pub(crate) fn list_changed_settings(service: &Service, applied: &ServiceSpec) ->
     let mut current = ServiceSpec { author: applied.author.clone(), ..(*service.spec).clone() };
     current.rollback_hints.clone_from(&applied.rollback_hints);
     current.copy_adopted_files(applied);
-    current.template.restarted = applied.template.restarted;
+    current.template.copy_counters(&applied.template);
     // The cluster has rolled the service back.
     if service.rollout.as_ref().is_some_and(Rollout::is_automatic_rollback) {
         current.template.clone_from(&applied.template);

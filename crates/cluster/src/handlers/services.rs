@@ -79,14 +79,19 @@ fn choose_template_version(service: &Service, template: &TaskTemplate) -> u64 {
 }
 
 /// Returns the event that gives `service` the spec `wanted` of its stack, if that differs from the current
-/// spec. A Compose file does not contain the number of requested restarts, so this number stays.
+/// spec. A Compose file does not contain the number of requested restarts, so this number stays, unless
+/// `wanted` asks for new containers.
 pub(super) fn update(
     state: &State,
     service: &Service,
     wanted: &ServiceSpec,
 ) -> Result<Option<Event>, Rejection> {
     let mut wanted = wanted.clone();
-    wanted.template.restarted = service.spec.template.restarted;
+    if wanted.template.recreated > service.spec.template.recreated {
+        wanted.template.restarted = count_next_restart(service);
+    } else {
+        wanted.template.copy_counters(&service.spec.template);
+    }
     replace_spec(state, service, wanted)
 }
 
@@ -304,13 +309,16 @@ pub(super) fn restart_dependents(state: &State, stack: &str, events: &mut Vec<Ev
     }
 }
 
+/// Returns a counter of restarts above that of every existing template, so that the template is new even
+/// after a rollback.
+fn count_next_restart(service: &Service) -> u64 {
+    service.templates.values().map(|template| template.spec.restarted).max().unwrap_or(0) + 1
+}
+
 /// Returns the event that replaces a service's tasks without a change of the template in `spec`.
 fn derive_restart(service: &Service, spec: &ServiceSpec) -> Event {
     let mut spec = spec.clone();
-    // The counter is higher than in every existing template, so that the template is new even after a
-    // rollback.
-    let highest = service.templates.values().map(|template| template.spec.restarted).max().unwrap_or(0);
-    spec.template.restarted = highest + 1;
+    spec.template.restarted = count_next_restart(service);
     let template_version = choose_template_version(service, &spec.template);
     Event::ServiceUpdated {
         id: service.id,

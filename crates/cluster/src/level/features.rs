@@ -499,4 +499,6 @@ impl Level {
 impl Level {
     /// The restart of several services is one release, in the order of their dependencies.
     pub const STACK_RESTARTS: Level = Level::TENTH;
+    /// An apply can ask for new containers without the files of the present ones.
+    pub const RECREATIONS: Level = Level::TENTH;
 }

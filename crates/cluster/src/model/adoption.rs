@@ -75,7 +75,7 @@ impl ServiceSpec {
     /// Keeps the record of adopted files, which no Compose file has, for as long as tasks keep the files.
     pub(crate) fn inherit_adopted_files(&mut self, previous: &ServiceSpec) {
         let Some(paths) = previous.labels.get(FILES_LABEL) else { return };
-        if self.template.has_same_settings(&previous.template) {
+        if previous.template.passes_files_to(&self.template) {
             self.labels.entry(FILES_LABEL.to_owned()).or_insert_with(|| paths.clone());
         } else {
             self.labels.remove(FILES_LABEL);

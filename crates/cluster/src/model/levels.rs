@@ -256,6 +256,9 @@ impl ServiceSpec {
             image_policy,
             author,
         } = self;
+        if template.recreated > 0 {
+            return Level::RECREATIONS.max(template.container.level());
+        }
         if *author == super::Author::Admin {
             return Level::STORED_AUTHORITY.max(template.container.level());
         }
@@ -293,7 +296,8 @@ impl ServiceSpec {
         if schedule.is_some() || declared_by.is_some() {
             return Level::FIFTH.max(template.container.level());
         }
-        let TaskTemplate { container, resources: _, restart: _, placement: _, restarted: _ } = template;
+        let TaskTemplate { container, resources: _, restart: _, placement: _, restarted: _, recreated: _ } =
+            template;
         let run_level = match run {
             Some(Run { remove: _, created_by_node_user: true, is_one_off: _ }) => Level::FOURTH,
             Some(Run { remove: _, created_by_node_user: false, is_one_off: _ }) => Level::THIRD,

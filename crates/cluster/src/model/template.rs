@@ -1,6 +1,6 @@
 //! Template of a service's tasks: their container, resources, restart policy and placement rules.
 
-use super::{container::ContainerSpec, placement::Placement};
+use super::{container::ContainerSpec, is_default, placement::Placement};
 use crate::ids::Millis;
 use serde::{Deserialize, Serialize};
 
@@ -19,6 +19,10 @@ pub struct TaskTemplate {
     /// Counter that each restart of the service (`wharf rollout restart`) increments, so that the tasks are
     /// replaced without another change.
     pub restarted: u64,
+    /// Counter that a client raises for new containers with only the files of their image. That counts as a
+    /// restart too. (Since feature level 10.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub recreated: u64,
 }
 
 impl TaskTemplate {
@@ -32,8 +36,20 @@ impl TaskTemplate {
     /// Returns whether the templates differ at most in their placement rules and in the number of restarts.
     #[must_use]
     pub fn has_same_settings(&self, other: &TaskTemplate) -> bool {
-        let TaskTemplate { container, resources, restart, placement: _, restarted: _ } = self;
+        let TaskTemplate { container, resources, restart, placement: _, restarted: _, recreated: _ } = self;
         *resources == other.resources && *restart == other.restart && *container == other.container
+    }
+
+    /// Returns whether a task of `next` may continue with the own files of a task of this template.
+    #[must_use]
+    pub fn passes_files_to(&self, next: &TaskTemplate) -> bool {
+        next.recreated <= self.recreated && self.has_same_settings(next)
+    }
+
+    /// Takes the counters of `other`, which no Compose file has.
+    pub fn copy_counters(&mut self, other: &TaskTemplate) {
+        self.restarted = other.restarted;
+        self.recreated = other.recreated;
     }
 }
 

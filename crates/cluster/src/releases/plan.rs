@@ -216,7 +216,7 @@ fn adapt(scope: Scope<'_>, service: &Service, spec: &mut ServiceSpec, rollback: 
     // A restart that has worked is not repeated backwards.
     let is_subject = scope.subject == Some(&*service.name.service);
     if spec.template.has_same_settings(&service.spec.template) && !service.has_open_update() && !is_subject {
-        spec.template.restarted = service.spec.template.restarted;
+        spec.template.copy_counters(&service.spec.template);
     }
 }
 

@@ -121,10 +121,10 @@ impl State {
     }
 
     fn can_pass_files(&self, from: &Task, to: &Task) -> bool {
-        let has_same_settings = || match (self.template_of(from), self.template_of(to)) {
-            (Some(old), Some(new)) => old.has_same_settings(new),
+        let is_restart = || match (self.template_of(from), self.template_of(to)) {
+            (Some(old), Some(new)) => old.passes_files_to(new),
             _ => false,
         };
-        self.keeps_files(from) && (from.template_version == to.template_version || has_same_settings())
+        self.keeps_files(from) && (from.template_version == to.template_version || is_restart())
     }
 }

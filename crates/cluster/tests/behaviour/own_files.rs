@@ -76,6 +76,28 @@ fn a_restart_stays_on_its_node_and_an_update_begins_anew() {
 }
 
 #[test]
+fn a_recreation_begins_anew_once() {
+    let (mut world, first) = start();
+    let apply = |world: &mut World, recreated| {
+        let spec = modify(web("web:1"), |spec| spec.template.recreated = recreated);
+        world.apply("shop", vec![("web", spec), ("other", replicated("other:1", 2))]).unwrap();
+        world.run_leader();
+        world.schedule();
+        world.tasks(WEB).pop().unwrap()
+    };
+    let second = apply(&mut world, 1);
+    assert_ne!(second.id, first.id);
+    assert!(world.state.list_predecessors(&second).is_empty());
+    world.run_until_idle();
+    // Neither the same request nor the plain file changes anything.
+    assert_eq!([apply(&mut world, 1).id, apply(&mut world, 0).id], [second.id; 2]);
+    world.request(Command::RestartService { service: WEB.parse().unwrap() }).unwrap();
+    world.run_leader();
+    world.schedule();
+    assert_eq!(list_predecessors(&world, &world.tasks(WEB).pop().unwrap()), [second.id]);
+}
+
+#[test]
 fn jobs_and_unhealthy_tasks_keep_no_files() {
     let (mut world, first) = start();
     fail(&mut world, &first);

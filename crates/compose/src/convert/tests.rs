@@ -181,6 +181,7 @@ fn every_key_is_converted() {
                 ..cluster::Placement::default()
             },
             restarted: 0,
+            recreated: 0,
         },
         update: cluster::UpdateConfig {
             parallelism: 2,

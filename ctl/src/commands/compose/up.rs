@@ -59,6 +59,10 @@ pub(super) async fn up(invocation: Invocation<'_>, args: &Up) -> Result<()> {
     if args.no_deps {
         require_dependencies(invocation.client, &change).await?;
     }
+    let is_named = |name: &str| names.is_empty() || names.iter().any(|other| other == name);
+    if args.force_recreate {
+        request_new_containers(invocation.client, &mut change, is_named).await?;
+    }
     prepare_images(invocation, &mut change, &args.images, args.no_build).await?;
     let mut planned = change.plan().await?;
     let stack = change.stack.spec.name.clone();
@@ -66,19 +70,12 @@ pub(super) async fn up(invocation: Invocation<'_>, args: &Up) -> Result<()> {
     let inactive = change.stack.spec.project.iter().flat_map(|project| &project.inactive_services);
     let inactive = Vec::from_iter(inactive.map(|name| format!("{stack}/{name}")));
     planned.plan.notes.retain(|note| note.kind != "compose" || !inactive.contains(&note.service));
-    let is_named = |name: &str| names.is_empty() || names.iter().any(|other| other == name);
-    let is_forced =
-        |service: &Service| args.force_recreate && is_named(get_short_name(service)) && !service.has_runs();
-    let needs_restart = |service: &Service| has_ended(service) || is_forced(service);
-    change.print_plan(&planned.plan, needs_restart).await?;
+    change.print_plan(&planned.plan, has_ended).await?;
     if options.plan {
         return Ok(());
     }
-    if args.force_recreate {
-        eprintln!("note: --force-recreate restarts unchanged containers, which keep their own files");
-    }
     let since = time::format_timestamp(time::now_millis());
-    apply(invocation, &change, planned, args.yes, needs_restart).await?;
+    apply(invocation, &change, planned, args.yes, has_ended).await?;
     change.print_addresses().await?;
     if !args.is_attached() {
         return Ok(());
@@ -146,6 +143,28 @@ pub(super) async fn begin<'a>(
         change.select(&if no_deps { named } else { add_dependencies(&change.stack.project, names) });
     }
     Ok(change)
+}
+
+/// Makes the change replace the containers of the existing services that `is_named` selects.
+async fn request_new_containers(
+    client: &Client,
+    change: &mut Change<'_>,
+    is_named: impl Fn(&str) -> bool,
+) -> Result<()> {
+    client.check_recreation_level().await?;
+    let spec = &mut change.stack.spec;
+    let services = list_stack_services(client, &spec.name).await?;
+    for service in services.iter().filter(|service| !service.removing && !service.has_runs()) {
+        let name = get_short_name(service);
+        let present = service.spec.as_ref().and_then(|spec| spec.template.as_ref());
+        let wanted = spec.services.get_mut(name).and_then(|wanted| wanted.template.as_mut());
+        if is_named(name)
+            && let Some((present, wanted)) = present.zip(wanted)
+        {
+            wanted.recreated = present.recreated.saturating_add(1);
+        }
+    }
+    Ok(())
 }
 
 /// Fails if a service would wait for a dependency that nothing creates.

@@ -27,8 +27,9 @@ pub(crate) fn keep_number(current: Option<&ServiceSpec>, wanted: &mut ServiceSpe
         // The service is scaled to zero until it is needed. A new template wakes it, because only a task
         // shows whether the new version works, and lets a bad one be rolled back.
         Some(current) if current.is_asleep() => {
-            // The restart counter is not part of a Compose file, so the comparison ignores it.
-            let template = TaskTemplate { restarted: current.template.restarted, ..wanted.template.clone() };
+            // The counters are not part of a Compose file, so the comparison ignores them.
+            let TaskTemplate { restarted, recreated, .. } = current.template;
+            let template = TaskTemplate { restarted, recreated, ..wanted.template.clone() };
             let has_new_template = template != current.template;
             policy.limit(if has_new_template { 1 } else { 0 })
         }

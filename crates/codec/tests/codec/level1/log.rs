@@ -271,6 +271,7 @@ fn web() -> ServiceSpec {
                 ..Placement::default()
             },
             restarted: 0,
+            recreated: 0,
         },
         update: update.clone(),
         rollback: UpdateConfig { failure_action: FailureAction::Continue, ..update },
