@@ -88,6 +88,7 @@ fn parse_arguments() -> Result<(cli::Cli, String), clap::Error> {
         Err(error) if error.kind() == ErrorKind::MissingRequiredArgument => {
             usage::parse_for_project().ok_or(error)?
         }
+        Err(error) if error.kind() == ErrorKind::TooManyValues => usage::parse_with_switch_values(error)?,
         matches => matches?,
     };
     let name = matches.subcommand_name().unwrap_or_default().to_owned();

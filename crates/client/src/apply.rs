@@ -15,7 +15,7 @@ use crate::{
     step_images::{Refresh, pin_step_images},
 };
 use std::{collections::BTreeMap, path::Path, time::Duration};
-use wharf_compose::{Diagnostic, Diagnostics, LoadInput, Loaded, Project, convert};
+use wharf_compose::{Diagnostic, Diagnostics, LoadInput, Loaded, OrphanSettings, Project, convert};
 use wharf_proto::v1::{ApplyStackRequest, Kind, PlanIntent, PlanStackResponse, Registry, StackSpec};
 
 /// Name that the text of [`Stack::parse`] has in diagnostics.
@@ -55,6 +55,8 @@ pub struct Stack {
     pub project: Project,
     /// What the files ask for beyond the spec, for [`Client::plan_stack`]. Callers add the user's choices.
     pub intent: PlanIntent,
+    /// What the variables say about services that the files no longer have, for `wharf compose`.
+    pub orphans: OrphanSettings,
     /// Warnings about the files.
     pub warnings: Vec<Diagnostic>,
 }
@@ -84,7 +86,7 @@ impl Stack {
     /// # Errors
     /// If the cluster would reject the stack, or a file cannot be read.
     pub(crate) fn convert(loaded: Loaded, read_file: convert::ReadFile<'_>) -> Result<Self> {
-        let Loaded { project, completing_services, has_swarm_keys, mut warnings, .. } = loaded;
+        let Loaded { project, completing_services, has_swarm_keys, orphans, mut warnings, .. } = loaded;
         warnings.extend(convert::find_unknown_placeholders(&project));
         crate::decryption::reject_ciphertext(&project)?;
         let invalid = |message| Error::new(ErrorKind::Invalid, message);
@@ -105,7 +107,7 @@ impl Stack {
             outside_services,
             ..PlanIntent::default()
         };
-        Ok(Stack { spec, project, intent, warnings })
+        Ok(Stack { spec, project, intent, orphans, warnings })
     }
 }
 

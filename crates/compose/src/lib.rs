@@ -21,6 +21,7 @@ pub mod log_options;
 mod merge;
 mod model;
 mod normalise;
+mod orphans;
 mod parse;
 mod paths;
 mod print;
@@ -36,6 +37,7 @@ pub use encrypted::EncryptedVariables;
 pub use find::{DEFAULT_FILE_NAMES, ProjectFiles, find_files};
 pub use load::{FileSource, LoadInput, Loaded, load, load_outline};
 pub use model::*;
+pub use orphans::OrphanSettings;
 pub use print::{to_json, to_yaml};
 pub use schema::{find_misspelt, find_similar};
 

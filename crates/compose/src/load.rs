@@ -9,6 +9,7 @@ use crate::implied_dependencies;
 use crate::interpolate::Variables;
 use crate::merge;
 use crate::model::Project;
+use crate::orphans::OrphanSettings;
 use crate::parse::{self, ParsedProject};
 use crate::paths::resolve_path;
 use crate::project_files::{ProjectSettings, load_files};
@@ -105,6 +106,8 @@ pub struct Loaded {
     /// Absolute sources of the bind mounts that the files name by a relative path. The value is true if any
     /// mount of the source is explicitly writable (`:rw`).
     pub relative_mounts: BTreeMap<String, bool>,
+    /// Settings from the environment and the env files.
+    pub orphans: OrphanSettings,
     /// Diagnostics with [`Severity::Warning`](crate::Severity::Warning).
     pub warnings: Vec<Diagnostic>,
 }
@@ -132,6 +135,7 @@ fn load_in(mut session: Session<'_>, input: &LoadInput) -> Result<Loaded, Diagno
     let project = load_project(&mut session, input);
     let failed = session.report.has_errors();
     let relative_mounts = std::mem::take(&mut session.report.relative_mounts);
+    let orphans = session.orphans;
     let diagnostics = session.report.finish();
     match project {
         Some(ParsedProject { project, completing_services, has_swarm_keys, inactive_services, profiles })
@@ -144,6 +148,7 @@ fn load_in(mut session: Session<'_>, input: &LoadInput) -> Result<Loaded, Diagno
                 inactive_services,
                 profiles,
                 relative_mounts,
+                orphans,
                 warnings: diagnostics.0,
             })
         }
@@ -167,6 +172,7 @@ fn load_project(session: &mut Session<'_>, input: &LoadInput) -> Option<ParsedPr
     let project_dir = input.find_project_dir();
     let mut variables = read_variables(session, input, &project_dir);
     reject_encrypted_settings(session, input, &variables);
+    session.orphans = OrphanSettings::read(|name| variables.get(name).cloned());
     let name = find_project_name(input, &documents, &project_dir, &variables, &mut session.report);
     variables.insert(NAME_VARIABLE.to_owned(), name.clone());
     let settings = ProjectSettings { dir: &project_dir, variables: &variables, included_by: &[] };

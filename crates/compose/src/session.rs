@@ -11,6 +11,7 @@ use crate::encrypted::{EncryptedVariables, create_file_error, reject_ciphertext}
 use crate::env_file::{self, EnvFile, Format};
 use crate::interpolate::Variables;
 use crate::load::FileSource;
+use crate::orphans::OrphanSettings;
 use crate::paths::display_path;
 use crate::report::{Pos, Report};
 use crate::tree::{Budget, MAX_FILE_BYTES, Map, Value, parse_documents};
@@ -54,6 +55,8 @@ pub(crate) struct Session<'a> {
     pub(crate) variables_with_braces: BTreeSet<(String, String)>,
     /// False if a secret or config from a variable that is not set counts as empty.
     pub(crate) needs_contents: bool,
+    /// Settings from the variables of the project itself.
+    pub(crate) orphans: OrphanSettings,
 }
 
 /// YAML document of a Compose file.
@@ -73,6 +76,7 @@ impl<'a> Session<'a> {
             encrypted: EncryptedVariables::default(),
             variables_with_braces: BTreeSet::new(),
             needs_contents: true,
+            orphans: OrphanSettings::default(),
         }
     }
 

@@ -28,6 +28,9 @@ pub struct Compose {
     /// Accepted; the keys in deploy always apply
     #[arg(long = "compatibility", hide = true)]
     _compatibility: bool,
+    /// Accepted; there is no further output
+    #[arg(long = "verbose", hide = true)]
+    _verbose: bool,
     #[command(subcommand)]
     pub verb: Verb,
 }
@@ -43,7 +46,7 @@ Examples:
   wharf compose up -d
   wharf compose up -d --no-deps --build web")]
     Up(Up),
-    /// Remove the project, or some of its services
+    /// Remove the project, or some services with their dependents
     #[command(after_help = "Example:\n  wharf compose down -v")]
     Down(Down),
     /// List the containers of the project
@@ -104,6 +107,9 @@ Examples:
         /// Print only the number
         #[arg(long)]
         short: bool,
+        /// Output format [default: pretty]
+        #[arg(short, long, value_name = "pretty|json", hide_possible_values = true)]
+        format: Option<VersionFormat>,
     },
 }
 
@@ -194,9 +200,10 @@ pub struct Up {
     /// Also replace the containers that have not changed, and delete their own files
     #[arg(long)]
     pub force_recreate: bool,
-    /// Remove the services that the files no longer have
-    #[arg(long, env = "COMPOSE_REMOVE_ORPHANS", value_parser = clap::builder::FalseyValueParser::new())]
-    pub remove_orphans: bool,
+    /// Remove the services that the files no longer have [default: COMPOSE_REMOVE_ORPHANS]
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(value_name = "true|false", hide_possible_values = true)]
+    pub remove_orphans: Option<bool>,
     /// Number of replicas of a service, instead of that in the files; can be repeated
     #[arg(long, value_name = "SERVICE=N", value_parser = parse_scale)]
     pub scale: Vec<(String, u32)>,
@@ -207,6 +214,9 @@ pub struct Up {
     /// Show the timestamps of log lines
     #[arg(long)]
     pub timestamps: bool,
+    /// Accepted; there is no menu
+    #[arg(long = "menu", hide = true)]
+    _menu: bool,
     /// Do not prompt for confirmation if the plan warns about data
     #[arg(short, long)]
     pub yes: bool,
@@ -236,11 +246,12 @@ pub struct Down {
     #[command(flatten)]
     pub services: Services,
     /// Also delete the volumes, which can come back for two days; relative paths such as ./data stay
-    #[arg(short, long, conflicts_with = "names")]
+    #[arg(short, long)]
     pub volumes: bool,
-    /// Also remove the containers that run has left
-    #[arg(long, env = "COMPOSE_REMOVE_ORPHANS", value_parser = clap::builder::FalseyValueParser::new())]
-    pub remove_orphans: bool,
+    /// Also remove the containers that run has left [default: COMPOSE_REMOVE_ORPHANS]
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(value_name = "true|false", hide_possible_values = true)]
+    pub remove_orphans: Option<bool>,
     #[command(flatten)]
     pub grace: Grace,
 }
@@ -397,6 +408,9 @@ pub struct Run {
     /// Publish the ports of the service
     #[arg(short = 'P', long, conflicts_with = "publish")]
     pub service_ports: bool,
+    /// Accepted; standard output has only the program's output
+    #[arg(short = 'q', long = "quiet", hide = true)]
+    _quiet: bool,
     /// Remove the services that the files no longer have
     #[arg(long)]
     pub remove_orphans: bool,
@@ -450,6 +464,12 @@ pub struct Pull {
     /// Accepted; images that the project builds are always left out
     #[arg(long = "ignore-buildable", hide = true)]
     _ignore_buildable: bool,
+    /// Accepted; Docker Compose ignores it too
+    #[arg(long = "parallel", hide = true)]
+    _parallel: bool,
+    /// Accepted; Docker Compose ignores it too
+    #[arg(long = "no-parallel", hide = true)]
+    _no_parallel: bool,
     /// Print only errors
     #[arg(short, long)]
     pub quiet: bool,
@@ -477,6 +497,21 @@ pub struct Build {
     /// Accepted; each build is pushed
     #[arg(long = "push", hide = true)]
     _push: bool,
+    /// Accepted; Docker Compose ignores it too
+    #[arg(long = "parallel", hide = true)]
+    _parallel: bool,
+    /// Accepted; Docker Compose ignores it too
+    #[arg(long = "compress", hide = true)]
+    _compress: bool,
+    /// Accepted; Docker Compose ignores it too
+    #[arg(long = "force-rm", hide = true)]
+    _force_rm: bool,
+    /// Accepted; Docker Compose ignores it too
+    #[arg(long = "no-rm", hide = true)]
+    _no_rm: bool,
+    /// Accepted; Docker's BuildKit ignores it too
+    #[arg(short = 'm', long = "memory", hide = true)]
+    _memory: Option<String>,
     /// Form of the progress
     #[arg(long, value_name = "MODE")]
     pub progress: Option<ProgressMode>,
@@ -539,6 +574,9 @@ pub struct Kill {
     /// Signal to send; after KILL, the services stay stopped
     #[arg(short, long, default_value = "KILL", value_name = "SIGNAL")]
     pub signal: String,
+    /// Accepted; orphans are always included
+    #[arg(long = "remove-orphans", hide = true)]
+    _remove_orphans: bool,
 }
 
 #[derive(Debug, Args)]
@@ -553,6 +591,13 @@ pub struct Port {
     pub service: String,
     /// Port in the container
     pub port: u32,
+}
+
+/// Output format of the version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum VersionFormat {
+    Pretty,
+    Json,
 }
 
 /// Output format of the lists that have no templates.

@@ -19,7 +19,7 @@ use super::{
 use crate::{
     cli::{
         Cli, Command, ComposeFileArgs,
-        compose::{Compose, Verb},
+        compose::{Compose, Verb, VersionFormat},
     },
     client::Client,
     failure::{CONFLICT, FAILED, Failure, Result, USAGE},
@@ -29,8 +29,12 @@ use crate::{
 };
 use clap::Parser;
 use std::time::Duration;
+use wharf_compose::OrphanSettings;
 use wharf_proto::v1::Service;
 use wharf_units::CommandLine;
+
+/// Wait that stands for no limit. A longer one could overflow the clock.
+const ENDLESS_WAIT: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// Runs a command of Docker Compose.
 ///
@@ -43,10 +47,11 @@ pub(super) async fn run<'a>(
 ) -> Result<()> {
     let result = match &args.verb {
         Verb::Config(config) => config::print(&args.files, config),
-        Verb::Version { short: true } => print_line(crate::version::get_version()),
-        Verb::Version { short: false } => {
-            print_line(&format!("Wharf version {}", crate::version::get_version()))
+        Verb::Version { short: true, .. } => print_line(crate::version::get_version()),
+        Verb::Version { format: Some(VersionFormat::Json), .. } => {
+            print_line(&serde_json::json!({ "version": crate::version::get_version() }).to_string())
         }
+        Verb::Version { .. } => print_line(&format!("Wharf version {}", crate::version::get_version())),
         _ => async { Invocation { client: open_client()?, args, wait_timeout }.run_verb().await }.await,
     };
     result.map_err(|failure| {
@@ -69,6 +74,7 @@ struct Selection {
     services: Vec<Service>,
     /// Short names of the active services to which the files give replicas.
     replicated: Vec<String>,
+    orphans: OrphanSettings,
 }
 
 /// Says what a command without names does about the services of inactive profiles.
@@ -107,17 +113,22 @@ impl Invocation<'_> {
 
     fn limit_wait(self, timeout: Option<Duration>) -> Self {
         // For Docker Compose, 0 means no limit.
-        let wait_timeout = timeout.filter(|timeout| !timeout.is_zero()).unwrap_or(self.wait_timeout);
+        let wait_timeout = match timeout {
+            Some(timeout) if timeout.is_zero() => ENDLESS_WAIT,
+            timeout => timeout.unwrap_or(self.wait_timeout),
+        };
         Invocation { wait_timeout, ..self }
     }
 
     /// Returns the services `names` of the project, or all. One that only the files have is left out.
     async fn select(self, names: &[String], profiles: Profiles) -> Result<Selection> {
         let mut replicated = Vec::new();
+        let mut orphans = OrphanSettings::read(|name| std::env::var(name).ok());
         let (stack, known, inactive) = match find_name_without_files(&self.args.files) {
             Some(stack) => (stack, Vec::new(), Vec::new()),
             None => {
                 let loaded = load_outline(&self.args.files, Warnings::Hidden)?;
+                orphans = loaded.orphans;
                 for (name, service) in &loaded.project.services {
                     if service.deploy.replicas.is_some_and(|replicas| replicas > 0) {
                         replicated.push(name.clone());
@@ -136,7 +147,7 @@ impl Invocation<'_> {
             let is_in = |list: &[String]| list.iter().any(|name| name == get_short_name(service));
             if names.is_empty() { profiles == Profiles::All || !is_in(&inactive) } else { is_in(names) }
         });
-        Ok(Selection { stack, services, replicated })
+        Ok(Selection { stack, services, replicated, orphans })
     }
 
     /// Runs a command line of this program with these operands. Without any, there is nothing to do.

@@ -1,6 +1,7 @@
 //! The project in the current directory, for `wharf compose` and for the other commands.
 
 use crate::support::{Cluster, service, task};
+use wharf_proto::v1::{Dependency, ServiceSpec, object};
 
 /// Starts a fake controller with two stacks, in the directory of one that is named like its service.
 fn start_cluster() -> Cluster {
@@ -52,6 +53,10 @@ fn commands_of_docker_compose_become_command_lines() {
         ("kill -s HUP db", "kill --signal=HUP -- gitea/db.1"),
         ("exec -it db psql -d shop -e", "exec --interactive -- gitea/db.1 psql -d shop -e"),
         ("exec -d -u root db -e", "exec --detach --user=root -- gitea/db.1 -e"),
+        (
+            "exec --tty=false --detach=true --privileged=false db ls --a=true",
+            "exec --detach -- gitea/db.1 ls --a=true",
+        ),
         ("logs -f --tail all db", "logs --follow -- gitea/db"),
         ("-p blog restart", "restart -- blog/db"),
         ("cp db:/a ./b:c", "cp -- gitea/db.1:/a ./b:c"),
@@ -73,4 +78,55 @@ fn each_failure_has_the_exit_code_1_and_names_the_way_on() {
     cluster.run(&["compose", "rm", "-f"]).expect_failure(1, &["wharf compose down SERVICE"]);
     cluster.run(&["compose", "down", "--rmi", "all"]).expect_failure(1, &["wharf image prune"]);
     cluster.run(&["compose", "ps", "--format", "{{json .}}"]).expect_failure(1, &["--format json"]);
+}
+
+#[test]
+fn down_includes_the_dependents_of_a_service() {
+    let cluster = start_cluster();
+    let services = [("gitea/db", None), ("gitea/gitea", Some("db")), ("gitea/tool", Some("gitea"))];
+    let objects = services.map(|(name, needed)| {
+        let mut found = service(name, 1, 1);
+        if let Some(object::Object::Service(service)) = &mut found.object {
+            let depends_on = needed.iter().map(|name| ((*name).to_owned(), Dependency::default())).collect();
+            service.spec = Some(ServiceSpec { depends_on, ..ServiceSpec::default() });
+        }
+        found
+    });
+    cluster.script.set_objects(Vec::from(objects));
+    for (name, removed) in [("db", "gitea/db gitea/gitea gitea/tool"), ("tool", "gitea/tool")] {
+        let printed = cluster.run(&["compose", "--dry-run", "down", name]).expect_success();
+        assert_eq!(printed.trim_end().split_once(" -- ").unwrap().1, removed);
+    }
+    cluster.run(&["compose", "down", "-v", "db"]).expect_failure(1, &["wharf volume rm"]);
+}
+
+#[test]
+fn an_env_file_has_the_settings_for_orphans() {
+    let cluster = start_cluster();
+    cluster.script.set_objects(vec![service("gitea/gone", 1, 1)]);
+    for (variables, option, warns) in [
+        ("", "-d", true),
+        ("COMPOSE_IGNORE_ORPHANS=true", "-d", false),
+        ("COMPOSE_REMOVE_ORPHANS=1", "-d", false),
+        ("COMPOSE_REMOVE_ORPHANS=1", "--remove-orphans=false", true),
+    ] {
+        cluster.write(".env", variables);
+        let outcome = cluster.run(&["compose", "--dry-run", "up", option]);
+        assert_eq!(outcome.err.contains("no longer have gitea/gone"), warns, "{variables}: {outcome:#?}");
+    }
+}
+
+#[test]
+fn each_option_of_docker_compose_is_accepted_or_has_advice() {
+    let cluster = start_cluster();
+    for line in include_str!("compose-options.txt").lines().filter(|line| !line.starts_with('#')) {
+        let (verb, options) = line.split_once(':').unwrap();
+        for option in options.split_whitespace() {
+            // The help is only printed if the words before it are valid.
+            let words = ["compose", verb, option, "--help"].into_iter().filter(|word| !word.is_empty());
+            let outcome = cluster.run(&Vec::from_iter(words));
+            let is_known = outcome.code == 0 || outcome.err.contains(" is not supported; ");
+            assert!(is_known, "{verb} {option}: {outcome:#?}");
+        }
+    }
 }

@@ -1,8 +1,34 @@
 //! Commands and options of `docker compose` that `wharf compose` lacks, each with what to use instead.
 
-/// Returns the equivalent of a command or an option of Docker Compose.
-pub fn explain_refusal(word: &str) -> Option<&'static str> {
+/// Returns the equivalent of a command or an option of Docker Compose. `verb` is the command that it
+/// follows, if any.
+pub fn explain_refusal(verb: Option<&str>, word: &str) -> Option<&'static str> {
+    let word = match (verb, word) {
+        (None, "-v") => "--version",
+        (Some("up"), "-w") => "--watch",
+        (Some("run"), "-l") => "--label",
+        _ => word,
+    };
     Some(match word {
+        "--version" if verb.is_none() => "to print the version, use: wharf compose version",
+        "--workdir" if verb.is_none() => "use --project-directory",
+        "--all" if verb == Some("cp") => "to copy from or to the container of a run, use: wharf cp",
+        "--no-ansi" => "use --ansi never",
+        "--all-resources" => "leave it out; to create an unused volume, use: wharf volume create VOLUME",
+        "--insecure-registry" => "leave it out; agents have the option --registry-plain-http",
+        "--orphans" => "leave it out; orphans are listed, unless you name the services",
+        "--check" | "--print" => "to validate and print the settings of builds, use: wharf compose config",
+        "--provenance" | "--sbom" => "leave it out; builds have no attestations",
+        "--no-interpolate"
+        | "--no-consistency"
+        | "--no-env-resolution"
+        | "--no-normalize"
+        | "--no-path-resolution"
+        | "--environment"
+        | "--variables"
+        | "--models" => {
+            "only the resolved project is printed; this option needs no daemon, so use: docker compose config"
+        }
         "create" | "--no-start" => {
             "a service starts when it is created; to start only some, use: wharf compose up -d SERVICE"
         }

@@ -1,13 +1,14 @@
 //! `wharf compose down`. Unlike `wharf down`, it succeeds if the stack is gone already, and `--volumes`
 //! spares the data of relative paths: for Docker Compose, those are no volumes.
 
-use super::{Invocation, Profiles, Selection, lines::format_stop};
+use super::{Invocation, Profiles, Selection, get_short_name, lines::format_stop};
 use crate::{
     cli::compose::Down,
     client::{into_services, into_stacks, into_volumes, list_request},
-    failure::Result,
+    failure::{Failure, Result},
     names::select_stack,
     project::{Warnings, load_outline},
+    steps::follow::list_stack_services,
 };
 use std::collections::BTreeMap;
 use wharf_cluster::model::{RUN_STACK, ServiceName};
@@ -16,7 +17,15 @@ use wharf_units::CommandLine;
 
 pub(super) async fn down(invocation: Invocation<'_>, args: &Down) -> Result<()> {
     let client = invocation.client;
-    let selection = invocation.select(&args.services.names, Profiles::All).await?;
+    if args.volumes && !args.services.names.is_empty() {
+        return Err(Failure::usage(
+            "--volumes is only for the whole project; leave it out, and then use: wharf volume rm VOLUME",
+        ));
+    }
+    let mut selection = invocation.select(&args.services.names, Profiles::All).await?;
+    if !args.services.names.is_empty() {
+        add_dependents(&mut selection.services, list_stack_services(client, &selection.stack).await?);
+    }
     let (stack, services) = (&selection.stack, selection.list_names(|_| true));
     let request = GetRequest { stack: stack.clone(), ..list_request(Kind::Stack) };
     let present = into_stacks(client.get(&request).await?).pop();
@@ -34,7 +43,7 @@ pub(super) async fn down(invocation: Invocation<'_>, args: &Down) -> Result<()> 
         invocation.run_line(format_stop(args.grace.time), services.clone()).await?;
     }
     let remove = |kind| CommandLine::wharf(["rm", "--yes", kind]);
-    if args.remove_orphans {
+    if args.remove_orphans.unwrap_or(selection.orphans.removes) {
         invocation.run_line(remove("service"), list_runs(invocation, &selection).await?).await?;
     }
     if !args.services.names.is_empty() {
@@ -69,6 +78,19 @@ pub(super) async fn down(invocation: Invocation<'_>, args: &Down) -> Result<()> 
     invocation.run_line(CommandLine::wharf(["volume", "rm", "--yes"]), deleted).await
 }
 
+/// Adds those of `all` that depend on a selected service, also through others, as Docker Compose does.
+fn add_dependents(selected: &mut Vec<Service>, mut all: Vec<Service>) {
+    all.retain(|service| !service.removing && selected.iter().all(|other| other.name != service.name));
+    let depends_on = |service: &Service, other: &Service| {
+        service.spec.as_ref().is_some_and(|spec| spec.depends_on.contains_key(get_short_name(other)))
+    };
+    while let Some(position) =
+        all.iter().position(|service| selected.iter().any(|other| depends_on(service, other)))
+    {
+        selected.push(all.remove(position));
+    }
+}
+
 async fn list_volumes(invocation: Invocation<'_>) -> Result<Vec<Volume>> {
     Ok(into_volumes(invocation.client.get(&list_request(Kind::Volume)).await?))
 }
@@ -98,7 +120,7 @@ fn belongs_to(stack: &str, volume: &Volume, declared: &BTreeMap<String, bool>, e
 async fn list_runs(invocation: Invocation<'_>, selection: &Selection) -> Result<Vec<String>> {
     let request = select_stack(Kind::Service, selection.stack.clone());
     let is_run_of = |run: &Service, service: &Service| {
-        let labels = ServiceName::new(&selection.stack, super::get_short_name(service)).to_one_off_labels();
+        let labels = ServiceName::new(&selection.stack, get_short_name(service)).to_one_off_labels();
         run.spec
             .as_ref()
             .is_some_and(|spec| labels.iter().all(|(key, value)| spec.labels.get(key) == Some(value)))

@@ -35,7 +35,7 @@ pub(super) async fn run(invocation: Invocation<'_>, args: &Run) -> Result<()> {
     let options =
         Apply { no_restore_point: args.no_restore_point, ..up::create_options(invocation, &args.images) };
     let mut change =
-        up::begin(invocation, &options, &[name.to_owned()], args.no_deps, args.remove_orphans).await?;
+        up::begin(invocation, &options, &[name.to_owned()], args.no_deps, Some(args.remove_orphans)).await?;
     let (line, operands) = translate(&change.stack.project, args)?;
     up::prepare_images(invocation, &mut change, &args.images, /* builds_nothing */ false).await?;
     let image =

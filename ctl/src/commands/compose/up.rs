@@ -124,17 +124,15 @@ pub(super) async fn begin<'a>(
     options: &'a Apply,
     names: &[String],
     no_deps: bool,
-    removes_orphans: bool,
+    removes_orphans: Option<bool>,
 ) -> Result<Change<'a>> {
     set_advice_project(&options.files);
     let stack = load_stack(&options.files, names, Warnings::Shown)?;
     let mut change = Change::begin(invocation.client, options, stack).await?;
-    if !removes_orphans {
+    if !removes_orphans.unwrap_or(change.stack.orphans.removes) {
         change.keep_orphans().await?;
     }
-    let ignores_orphans =
-        std::env::var("COMPOSE_IGNORE_ORPHANS").is_ok_and(|value| matches!(&*value, "1" | "true" | "True"));
-    if !change.orphans.is_empty() && !ignores_orphans {
+    if !change.orphans.is_empty() && !change.stack.orphans.ignores {
         let orphans = change.orphans.join(", ");
         eprintln!("warning: the files no longer have {orphans}; to remove that, add --remove-orphans");
     }
