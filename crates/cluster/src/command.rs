@@ -13,6 +13,7 @@
 mod adoption_changes;
 mod envelope;
 mod found_directory;
+mod impact;
 mod legacy;
 mod new_task;
 mod preemption;
@@ -23,6 +24,7 @@ mod source_changes;
 pub use adoption_changes::AdoptionChange;
 pub use envelope::Envelope;
 pub use found_directory::FoundDirectory;
+pub use impact::Impact;
 pub(crate) use new_task::MAX_TASKS_PER_COMMAND;
 pub use new_task::NewTask;
 pub use preemption::Preemption;

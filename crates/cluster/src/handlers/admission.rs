@@ -3,8 +3,9 @@
 
 use super::derive_events;
 use crate::{
-    access::{Refusal, Rights, User, check_foreign_volumes, check_usage},
+    access::{Refusal, Rights, User, check_foreign_volumes, check_late_permits, check_usage},
     command::Command,
+    event::Event,
     model::Service,
     state::State,
 };
@@ -24,7 +25,29 @@ pub(crate) fn check_as_authors(state: &State, service: &Service, command: &Comma
 /// into a volume that the users of another stack can read.
 pub fn check_command(state: &State, rights: &Rights, command: &Command) -> Result<(), Refusal> {
     command.find_handler().check(User { state, rights })?;
+    if !rights.is_admin() {
+        check_starts(state, command)?;
+    }
     check_foreign_volumes(state, command)
+}
+
+/// Checks that no stopped service which a command starts uses a permit that has been taken back.
+fn check_starts(state: &State, command: &Command) -> Result<(), Refusal> {
+    let stacks = command.find_impact().list_stacks();
+    if stacks.into_iter().all(|stack| state.list_stopped_services(stack).next().is_none()) {
+        return Ok(());
+    }
+    let events = derive_events(state, command).unwrap_or_default();
+    // The same command may take the privilege away from the service.
+    let after = state.with_events(&events);
+    for event in &events {
+        if let Event::ServiceSwitched { id, stop: None } = event
+            && let Some(service) = after.service(*id)
+        {
+            check_late_permits(&after, service)?;
+        }
+    }
+    Ok(())
 }
 
 /// Checks a command against all quotas. A change that uses no more than before is allowed, also above a

@@ -4,7 +4,7 @@
 //! dependencies, as it does in an update.
 
 use super::{
-    derive_restart, executions, find_service, restart_dependents, runs::check_not_a_run, stops,
+    derive_restart, executions, find_service, restart_dependents, runs::check_not_a_run,
     update_stack_versions,
 };
 use crate::{
@@ -44,12 +44,7 @@ pub(crate) fn restart_together<'a>(stack: &'a str, services: &BTreeSet<String>) 
 
 fn create_rules<'a>(level: Level, names: Vec<ServiceName>) -> Rules<'a> {
     let checked = names.clone();
-    let check = move |user: User| {
-        checked.iter().try_for_each(|name| {
-            user.check_restart(name)?;
-            stops::check_start(user, &name.stack, &[name.service.to_string()])
-        })
-    };
+    let check = move |user: User| checked.iter().try_for_each(|name| user.check_restart(name));
     let audit = move |state: &State| {
         AuditEntry::merge(
             "service.restart",

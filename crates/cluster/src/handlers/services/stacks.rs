@@ -30,19 +30,7 @@ use std::sync::Arc;
 /// Creates or updates a stack, and removes its services that `spec` does not declare. The command is rejected
 /// if the stack does not have the expected version, which is 0 for a stack that does not exist.
 pub(crate) fn apply(spec: &StackSpec, expected_version: Option<u64>) -> Handler<'_> {
-    let check = move |user: User| {
-        user.check_stack(spec)?;
-        // A changed service has just been checked with its new spec.
-        let is_unchanged = |name: &&String| {
-            let present = user.state.service_named(&ServiceName::new(&spec.name, name));
-            present.zip(spec.services.get(*name)).is_some_and(|(old, new)| old.spec.template == new.template)
-        };
-        let mut unchanged = spec.started.iter().filter(is_unchanged);
-        unchanged.try_for_each(|name| {
-            let service = user.state.service_named(&ServiceName::new(&spec.name, name));
-            service.map_or(Ok(()), |service| crate::access::check_late_permits(user.state, service))
-        })
-    };
+    let check = move |user: User| user.check_stack(spec);
     let audit = move |state: &State| describe_stack(state, spec);
     let guard = move |user: User| {
         check_existing_ids(user.state, spec.volumes.iter().map(|(name, volume)| (name.as_str(), volume)))

@@ -3,7 +3,7 @@
 
 use super::{find_service, runs::check_not_a_run, update_stack_versions};
 use crate::{
-    access::{Action, Refusal, User, check_late_permits},
+    access::{Action, User, check_late_permits},
     event::Event,
     handlers::rules::{Handler, Rules},
     level::Level,
@@ -21,8 +21,7 @@ pub(crate) fn switch<'a>(stack: &'a str, names: &'a [String], switch: Switch) ->
         }
         let services = user.state.list_switched_services(stack, names, switch).into_iter();
         let mut labelled = services.filter(|service| service.spec.undo_stop_by_label().is_some());
-        labelled.try_for_each(|service| check_late_permits(user.state, service))?;
-        check_start(user, stack, names)
+        labelled.try_for_each(|service| check_late_permits(user.state, service))
     };
     let audit = move |state: &State| {
         let verb = if switch == Switch::Start { "start" } else { "stop" };
@@ -62,13 +61,6 @@ fn start_labelled(service: &Service) -> Option<Event> {
     let spec = Arc::new(service.spec.undo_stop_by_label()?);
     let template_version = service.template_version;
     Some(Event::ServiceUpdated { id: service.id, spec, template_version, rollout: None })
-}
-
-/// Checks that a start, like more replicas, uses no permit that has been taken back.
-pub(super) fn check_start(user: User, stack: &str, names: &[String]) -> Result<(), Refusal> {
-    let services = user.state.list_switched_services(stack, names, Switch::Start);
-    let mut stopped = services.into_iter().filter(|service| service.stop.is_some());
-    stopped.try_for_each(|service| check_late_permits(user.state, service))
 }
 
 /// Adds the start of the stopped services `names` and their dependencies to the `events` of a change.

@@ -13,7 +13,7 @@ use wharf_cluster::{
     handlers::check_command,
     model::{
         CsiSpec, ExecutionState, FailureAction, Mode, Order, Port, PortMode, PortRange, ProxyRecord,
-        RolloutState, Schedule, ServiceName, ServiceSpec, StackSpec, VolumeSpec,
+        RolloutState, Schedule, ServiceName, ServiceSpec, StackSpec, Switch, VolumeSpec,
     },
     routing::Routing,
 };
@@ -335,6 +335,29 @@ fn a_service_of_a_user_goes_on_without_its_permit_but_gets_no_further_work() {
     permit(&mut world, "shop", &["privileged"]);
     world.run_for(60_000);
     assert_eq!(world.service("shop/cron").executions.last().unwrap().state, ExecutionState::Complete);
+}
+
+#[test]
+fn no_command_starts_a_stopped_service_whose_permit_has_ended() {
+    let mut world = World::at_newest_level(1);
+    permit(&mut world, "shop", &["privileged"]);
+    deploy_web(&mut world, USER, create_service(|container| container.isolation.privileged = true));
+    let switch = |switch| Command::SwitchServices { stack: "shop".to_owned(), services: Vec::new(), switch };
+    assert_eq!(request(&mut world, "admin", switch(Switch::Stop { timeout: None })), "");
+    world.run_for(60_000);
+    permit(&mut world, "shop", &["host-network"]);
+
+    // Docker's clients restart a service by sending its spec with another counter.
+    let expected_version = world.service("shop/web").version;
+    let stored = ServiceSpec::clone(&world.service("shop/web").spec);
+    let spec = Arc::new(modify(stored, |spec| spec.template.restarted += 1));
+    let forced = Command::ApplyService { service: get_name(), spec, expected_version };
+    for command in [forced, switch(Switch::Start), Command::RestartService { service: get_name() }] {
+        let refusal = request(&mut world, "operate:shop", command);
+        assert!(refusal.contains("wharf permit add shop privileged"), "{refusal}");
+    }
+    deploy_web(&mut world, USER, create_service(|_| {}));
+    assert_eq!(world.running("shop/web").len(), 1, "it starts without the privilege");
 }
 
 #[test]
