@@ -27,7 +27,7 @@ use crate::{
 };
 use wharf_cluster::{
     access::{Refusal, Rights, SocketUpdate},
-    command::Command,
+    command::{Command, Impact},
     handlers::derive_events,
     ids::RequestId,
     model::{AuditEntry, Delegate, NetworkSpec, Principal, ServiceName, ServiceSpec},
@@ -131,8 +131,21 @@ impl Call {
     }
 
     /// Checks a command, proposes it, and waits until it is applied. A repeated request id returns the first
-    /// result.
+    /// result. A change of specs is refused here, so that no handler can forget the check of its losses.
     pub(crate) async fn propose(&self, request: RequestId, command: Command) -> Result<Committed, Status> {
+        if matches!(command.find_impact(), Impact::Specs(_)) {
+            return Err(Status::internal("the change has skipped the check of its data; report this fault"));
+        }
+        self.propose_change(request, command).await
+    }
+
+    /// Works as [`Call::propose`], also for a change of specs. That must have passed `plans::check_losses` or
+    /// `plans::check_plan`, unless its user has accepted the loss.
+    pub(crate) async fn propose_change(
+        &self,
+        request: RequestId,
+        command: Command,
+    ) -> Result<Committed, Status> {
         let state = self.published.state();
         // The checks and the audit log must see the command that is proposed.
         let command = command.lower_to(state.level());

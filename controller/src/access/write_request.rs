@@ -22,6 +22,17 @@ pub(crate) async fn write(call: &Call, request_id: &[u8], command: Command) -> R
     Ok(create_response(index, reply))
 }
 
+/// Works as [`write()`], for a change of specs whose losses are checked or accepted.
+pub(crate) async fn write_change(
+    call: &Call,
+    request_id: &[u8],
+    command: Command,
+) -> Result<WriteResponse, Status> {
+    let request_id = parse_request_id(request_id)?;
+    let Committed { index, reply } = call.propose_change(request_id, command).await?;
+    Ok(create_response(index, reply))
+}
+
 /// Returns the error for a request whose object conflicts with an existing one.
 pub(crate) fn conflict(message: String) -> Status {
     WriteError::Rejected(Rejection::Conflict(message)).into()

@@ -41,8 +41,11 @@ async fn an_agent_gets_the_full_assignment_first_and_then_differences() {
 
     // After a while, the agent reconnects and gets the full assignment in a new session.
     agent.disconnect().await;
-    let scale =
-        ScaleServicesRequest { request_id: new_request_id(), replicas: [("shop/web".to_owned(), 3)].into() };
+    let scale = ScaleServicesRequest {
+        request_id: new_request_id(),
+        replicas: [("shop/web".to_owned(), 3)].into(),
+        ..Default::default()
+    };
     client.scale_services(scale).await.unwrap();
     agent.set_behavior(Behavior::Normal);
     agent.wait("a second session", |state| state.full_assignments == 2 && state.assigned.len() == 3).await;

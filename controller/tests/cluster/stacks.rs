@@ -32,6 +32,7 @@ async fn a_stack_is_created_scaled_and_removed() {
     let scale = |replicas| ScaleServicesRequest {
         request_id: new_request_id(),
         replicas: [("shop/web".to_owned(), replicas)].into(),
+        ..Default::default()
     };
     client.scale_services(scale(9)).await.unwrap();
     wait_for_running(&client, 9).await;

@@ -7,7 +7,7 @@
 //! * `uses`: who has mounted which data at which path, and who will
 //! * `successors`: which new service takes the place of one that is gone
 //! * `contents`: what a service finds at a path, and what stays behind
-//! * `writers`: who writes the data, and with which image
+//! * `writers`: who writes the data, and with which image; `earlier_images`: which of those is a step back
 //! * `copies`: backups, standbys and deletions
 //! * `elsewhere`: data under another stack's name, or on another node
 //! * `ownerless`: found or restored volumes that no service gets
@@ -17,6 +17,7 @@
 mod adopted_files;
 mod contents;
 mod copies;
+mod earlier_images;
 mod elsewhere;
 mod ownerless;
 mod successors;
@@ -24,6 +25,7 @@ mod text;
 mod uses;
 mod writers;
 
+pub(crate) use earlier_images::find_started_spec;
 pub use elsewhere::add_node_effects;
 
 use crate::{
@@ -49,7 +51,8 @@ pub struct DataEffect {
     pub data: DataId,
     /// What happens to it.
     pub kind: EffectKind,
-    /// False for a loss that a reader of the Compose file cannot see. A person has to accept it separately.
+    /// False for a loss or damage that a reader of the Compose file cannot see. A person has to accept it
+    /// separately.
     pub is_shown_by_file: bool,
 }
 

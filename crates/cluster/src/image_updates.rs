@@ -13,20 +13,19 @@
 //!
 //! * `advice`: the next step of a person
 //! * `choice`: which of a registry's images are candidates
-//! * `databases`: their major versions; `named_versions`: the version that an image names
+//! * `named_versions`: the version that an image names
 //! * `kept_images`: keeps an unchanged file from undoing an update
 //! * `outdated`: what `wharf outdated` offers, also without a policy
 
 mod advice;
 mod choice;
-mod databases;
 mod kept_images;
 mod named_versions;
 mod outdated;
 
+pub use crate::databases::{describe_major_upgrade, hides_major_version};
 pub use advice::Advice;
 pub use choice::{ImageVariant, Question, RegistryAnswers, Variants, choose_images, list_platforms};
-pub use databases::{describe_major_upgrade, hides_major_version};
 pub use kept_images::keep_followed_images;
 pub use named_versions::find_named_version;
 pub use outdated::{Restriction, find_restriction, select_higher_tags};
@@ -201,7 +200,9 @@ pub fn find_data_obstacle(
 ) -> Option<ImageCheckResult> {
     let reason = list_data_effects(state, after, stack, declared).into_iter().find_map(|effect| {
         let service = &effect.service;
-        if let EffectKind::AnotherImage { after: image, .. } = &effect.kind {
+        if let EffectKind::AnotherImage { after: image, .. } = &effect.kind
+            && effect.is_shown_by_file
+        {
             return (!declared.contains_key(&**image)).then(|| {
                 format!(
                     "the new image of {service} could not be read, so it is unknown whether it finds its data"

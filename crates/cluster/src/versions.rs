@@ -6,7 +6,10 @@
 //! numbers, `-alpine`". A *successor* of a tag has the same form, and higher numbers or a later build.
 
 use crate::error::InvalidValue;
-use std::{cmp::Reverse, str::FromStr};
+use std::{
+    cmp::{Ordering, Reverse},
+    str::FromStr,
+};
 
 /// Largest number of parts of a version.
 const MAX_PARTS: usize = 4;
@@ -95,6 +98,24 @@ impl<'a> Version<'a> {
             let digits = word.strip_prefix('g').unwrap_or(word);
             digits.len() >= MIN_COMMIT_DIGITS && digits.bytes().all(|byte| byte.is_ascii_hexdigit())
         })
+    }
+
+    /// Compares two versions as far as both have numbers, whatever their variants. Returns `None` if that
+    /// decides nothing, or if a tag may be the id of a commit.
+    pub(crate) fn compare(&self, other: &Version<'_>) -> Option<Ordering> {
+        let is_plain = |version: &Version<'_>| {
+            let suffix = version.form.suffix;
+            suffix.is_empty() || suffix.starts_with(['-', '_'])
+        };
+        if !is_plain(self) || !is_plain(other) || self.form.is_date != other.form.is_date {
+            return None;
+        }
+        let known = self.form.parts.min(other.form.parts);
+        let mut order = self.numbers[..known].cmp(&other.numbers[..known]);
+        if self.form == other.form {
+            order = order.then(self.builds.cmp(&other.builds));
+        }
+        order.is_ne().then_some(order)
     }
 
     /// Returns whether this is a higher version or a later build than `other`, and is written in the same

@@ -127,6 +127,7 @@ async fn make_call(visitor: &Visitor, action: &str, form: &Fields) -> Result<Rep
             api.scale_services(ScaleServicesRequest {
                 request_id,
                 replicas: [(name.clone(), replicas)].into(),
+                ..Default::default()
             })
             .await?;
             format!("Scaling {name} to {}.", count(replicas, "task"))

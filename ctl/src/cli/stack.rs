@@ -133,6 +133,9 @@ pub struct Scale {
     /// Services with their number of replicas
     #[arg(required = true, value_name = "SERVICE=N")]
     pub targets: Vec<String>,
+    /// Scale even if that may damage data, as a second database server on one volume does
+    #[arg(long)]
+    pub accept_loss: bool,
     /// Exit immediately instead of waiting until the tasks run
     #[arg(short, long)]
     pub detach: bool,

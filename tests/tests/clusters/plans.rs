@@ -179,6 +179,54 @@ fn no_way_in_moves_the_volume_of_an_image_without_consent() {
 }
 
 #[test]
+fn no_way_in_damages_the_data_of_a_database_without_consent() {
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
+    let base = import_busybox(&cluster, "1");
+    let [old, new] = ["16", "17"].map(|tag| {
+        let image = format!("{}/postgres:{tag}", cluster.registry_address());
+        let dockerfile = format!("FROM {base}\nLABEL tag={tag}\n");
+        let built = cluster.run_with_input(&["build", "-t", &image, "-"], dockerfile.as_bytes());
+        assert!(built.status.success(), "{}", String::from_utf8_lossy(&built.stderr));
+        image
+    });
+    let create = |image: &str, replicas: u32| {
+        let keys = format!("volumes: ['data:/data']\n    scale: {replicas}\nvolumes: {{data: {{}}}}");
+        create_stack("shop", image, &keys)
+    };
+    cluster.apply(&create(&new, 1));
+    cluster.run_line("exec shop/web -- touch /data/rows");
+    let task = cluster.wait_for_running("shop/web", 1, 60).remove(0).id;
+    let earlier = cluster.write_file("earlier.yaml", &create(&old, 1));
+    let doubled = cluster.write_file("doubled.yaml", &create(&new, 2));
+    let (conversion, sharing) = ("starts on the data that", "servers of a database write to");
+    let plan = || join_words(&cluster.run_ok(&["plan", "-f", &earlier]));
+    wait_until("the node has reported the write", 60, plan, |plan| plan.contains(conversion));
+
+    let expect_refusal = |text: &str, harm: &str| {
+        let text = join_words(text);
+        assert!(text.contains(harm) && text.contains("accept-loss"), "{text}");
+    };
+    for (line, harm) in [
+        (format!("apply --yes -f {earlier}"), conversion),
+        (format!("update shop/web --image {old} --yes"), conversion),
+        (format!("apply --yes -f {doubled}"), sharing),
+        ("scale shop/web=2".to_owned(), sharing),
+    ] {
+        let output = cluster.run(&Vec::from_iter(line.split(' ')));
+        assert!(!output.status.success(), "{output:?}");
+        expect_refusal(&String::from_utf8_lossy(&[output.stdout, output.stderr].concat()), harm);
+    }
+    for (option, value, harm) in [("--image", old.as_str(), conversion), ("--replicas", "2", sharing)] {
+        let updated = cluster.docker().run(&["service", "update", "--quiet", option, value, "shop_web"]);
+        expect_refusal(&String::from_utf8_lossy(&updated.stderr), harm);
+    }
+    assert_eq!(cluster.wait_for_running("shop/web", 1, 60).remove(0).id, task);
+
+    cluster.run_line("scale shop/web=2 --accept-loss");
+    cluster.wait_for_running("shop/web", 2, 60);
+}
+
+#[test]
 fn a_change_of_a_read_only_directory_that_was_uploaded_once_is_refused() {
     // With two agents on this machine, no node uses the directory in place.
     let cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::default() });

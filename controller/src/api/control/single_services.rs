@@ -5,7 +5,9 @@ use std::{collections::BTreeMap, sync::Arc};
 use tonic::Status;
 
 use super::{
-    plan::plan_change, stack_spec::check_local_volumes, stacks::parse_service_name,
+    plan::{check_losses, plan_change},
+    stack_spec::check_local_volumes,
+    stacks::parse_service_name,
     visibility::convert_written_service,
 };
 use crate::{
@@ -68,7 +70,10 @@ pub(super) async fn apply(call: &Call, request: ApplyServiceRequest) -> Result<A
         return create_response(call, &reply, /* plan */ None);
     }
     // Like `wharf scale` and `wharf restart`, an operation has no plan, but only notes.
+    let refuse = |status| call.record_failure(audit::describe_command(&state, &command), status);
     let plan = if is_operation {
+        let checked = check_losses(call, &state, &command, /* omission */ None).await;
+        checked.map_err(|refusal| refuse(name_own_client(&refusal)))?;
         let replicas = match spec.mode {
             Mode::Replicated { replicas } => vec![(service.clone(), replicas)],
             _ => Vec::new(),
@@ -80,10 +85,10 @@ pub(super) async fn apply(call: &Call, request: ApplyServiceRequest) -> Result<A
         let planned = plan_change(call, &state, change, /* show_values */ false).await;
         let plan = planned
             .and_then(|plan| check_plan(&plan).map(|()| plan).map_err(|refusal| name_own_client(&refusal)))
-            .map_err(|status| call.record_failure(audit::describe_command(&state, &command), status))?;
+            .map_err(refuse)?;
         Some(select_service(plan, &service.to_string()))
     };
-    let committed = call.propose(id, command).await?;
+    let committed = call.propose_change(id, command).await?;
     create_response(call, &committed.reply, plan)
 }
 

@@ -8,7 +8,10 @@ use super::{
     stack_spec,
 };
 use crate::{
-    access::{Call, audit, refuse, write_request::write},
+    access::{
+        Call, audit, refuse,
+        write_request::{write, write_change},
+    },
     features::{
         plans::{describe_data_effects, prepare_application},
         projects,
@@ -20,11 +23,12 @@ use wharf_cluster::{
     ids::Millis,
     model::{ServiceName, Switch},
     preview::describe_scale_down,
+    state::State,
 };
 use wharf_proto::v1::{
-    ApplyStackRequest, PromoteRolloutRequest, RemoveServiceRequest, RemoveStackRequest, ReportBuildRequest,
-    RestartServiceRequest, RestartServicesRequest, ScaleServicesRequest, SwitchServicesRequest,
-    WriteResponse,
+    ApplyStackRequest, PlannedNote, PromoteRolloutRequest, RemoveServiceRequest, RemoveStackRequest,
+    ReportBuildRequest, RestartServiceRequest, RestartServicesRequest, ScaleServicesRequest,
+    SwitchServicesRequest, WriteResponse,
 };
 
 /// Largest number of services that one request names.
@@ -70,7 +74,7 @@ pub(super) async fn apply_stack(call: &Call, request: ApplyStackRequest) -> Resu
         let checked = check_losses(call, &state, &command, application.omission).await;
         checked.map_err(|status| call.record_failure(audit::describe_command(&state, &command), status))?;
     }
-    write(call, &request_id, command).await
+    write_change(call, &request_id, command).await
 }
 
 pub(super) async fn remove_stack(call: &Call, request: RemoveStackRequest) -> Result<WriteResponse, Status> {
@@ -85,17 +89,17 @@ pub(super) async fn remove_service(
     request: RemoveServiceRequest,
 ) -> Result<WriteResponse, Status> {
     let service = parse_service_name(&request.service)?;
-    write_with_notes(call, &request.request_id, Command::RemoveService { service, volumes: request.volumes })
-        .await
+    let command = Command::RemoveService { service, volumes: request.volumes };
+    let before = call.published.state();
+    let response = write(call, &request.request_id, command.clone()).await?;
+    Ok(WriteResponse { notes: list_notes(call, &before, &command), ..response })
 }
 
-/// Makes a change that has no plan, and returns its effects on data, and the replicas that it removes.
-async fn write_with_notes(call: &Call, request_id: &[u8], command: Command) -> Result<WriteResponse, Status> {
-    let before = call.published.state();
-    let response = write(call, request_id, command.clone()).await?;
-    let mut notes = describe_data_effects(&call.to_requester(), &before, &command);
-    notes.extend(describe_scale_down(&before, &command).into_iter().map(Into::into));
-    Ok(WriteResponse { notes, ..response })
+/// Returns the effects on data of a change that has no plan, and the replicas that it removes.
+fn list_notes(call: &Call, before: &State, command: &Command) -> Vec<PlannedNote> {
+    let mut notes = describe_data_effects(&call.to_requester(), before, command);
+    notes.extend(describe_scale_down(before, command).into_iter().map(Into::into));
+    notes
 }
 
 pub(super) async fn scale_services(
@@ -110,7 +114,14 @@ pub(super) async fn scale_services(
         .iter()
         .map(|(name, number)| Ok((parse_service_name(name)?, *number)))
         .collect::<Result<_, Status>>()?;
-    write_with_notes(call, &request.request_id, Command::ScaleServices { replicas }).await
+    let command = Command::ScaleServices { replicas };
+    let before = call.published.state();
+    if !request.accepts_loss {
+        let checked = check_losses(call, &before, &command, /* omission */ None).await;
+        checked.map_err(|status| call.record_failure(audit::describe_command(&before, &command), status))?;
+    }
+    let response = write_change(call, &request.request_id, command.clone()).await?;
+    Ok(WriteResponse { notes: list_notes(call, &before, &command), ..response })
 }
 
 pub(super) async fn restart_service(

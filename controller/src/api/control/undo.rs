@@ -165,7 +165,7 @@ fn needs_consent(state: &State, risk: &DataRisk) -> bool {
 fn refuse_risk(risk: &DataRisk, to: Option<u64>) -> Status {
     let service = risk.service.to_string();
     let advice = if let RiskKind::EarlierImage { earlier, .. } = &risk.kind {
-        let command = CommandLine::wharf(["update", &service, "--image", earlier]);
+        let command = CommandLine::wharf(["update", &service, "--image", earlier, "--accept-loss"]);
         format!("If it can read the data, or you have restored a backup: {command}")
     } else {
         let version = to.into_iter().flat_map(|to| ["--to".to_owned(), to.to_string()]);

@@ -13,7 +13,7 @@ use super::{
 use crate::{access::Requester, leader::offload::run_decision};
 use wharf_cluster::{
     access::{Action, Rights},
-    command::Command,
+    command::{Command, Impact},
     data_effects::{
         DataEffect, DeclaredVolumes, EffectKind, apply_command, list_data_effects, list_images_to_read,
     },
@@ -64,7 +64,8 @@ pub(super) fn describe_deleted_volumes(
         .collect()
 }
 
-/// Fails if a command has a loss that its files do not show. `omission` is that of its request.
+/// Fails if a command has a loss that its files do not show. `omission` is that of its request. Each change
+/// of specs passes this check, unless its user has accepted the loss.
 ///
 /// # Errors
 /// With the losses, and the way to accept them.
@@ -73,17 +74,20 @@ pub async fn check_losses(
     images: &dyn ImageReader,
     state: &State,
     command: &Command,
-    omission: Option<PlannedOmission>,
+    mut omission: Option<PlannedOmission>,
 ) -> Result<(), Status> {
-    let Command::ApplyStack { spec, .. } = command else { return Ok(()) };
+    let Impact::Specs(stacks) = command.find_impact() else { return Ok(()) };
     // The write refuses such a caller, who must not learn what the stack contains.
     if requester.check(state, command).is_err() {
         return Ok(());
     }
-    let effects = find_effects(images, state, command, &spec.name).await?;
-    let mut plan = PlanStackResponse::default();
-    add_to_plan(state, requester.rights, &spec.name, effects, omission, &mut plan);
-    check_plan(&plan)
+    for stack in stacks {
+        let effects = find_effects(images, state, command, stack).await?;
+        let mut plan = PlanStackResponse::default();
+        add_to_plan(state, requester.rights, stack, effects, omission.take(), &mut plan);
+        check_plan(&plan)?;
+    }
+    Ok(())
 }
 
 /// Fails if a plan has a loss that its files do not show.
@@ -95,8 +99,8 @@ pub fn check_plan(plan: &PlanStackResponse) -> Result<(), Status> {
         return Ok(());
     }
     Err(Status::failed_precondition(format!(
-        "{}. Nothing was changed. To accept this loss, give --accept-loss to the command apply or update, and \
-         upgrade the client if it lacks that option",
+        "{}. Nothing was changed. To accept this loss, give --accept-loss to the command apply, update or \
+         scale, and upgrade the client if it lacks that option",
         describe_unshown_losses(plan)
     )))
 }

@@ -157,6 +157,10 @@ impl DataEffect {
                  mount something else",
                 name_other(other)
             ),
+            EffectKind::MoreTasks { tasks } if !self.is_shown_by_file => format!(
+                "up to {tasks} servers of a database write to {data} at once, and would damage it; keep a \
+                 single task, or give each its own volume"
+            ),
             EffectKind::MoreTasks { tasks } => format!(
                 "up to {tasks} tasks write to {data} at once; that suits uploads, but a database needs a single task"
             ),

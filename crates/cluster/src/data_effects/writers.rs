@@ -2,10 +2,12 @@
 
 use super::{
     DataEffect, EffectKind,
+    earlier_images::is_earlier_image,
     uses::{Comparison, Use, count_most_tasks},
 };
 use crate::model::find_program;
 use crate::{
+    databases::is_database,
     directories::list_outer_paths,
     model::{DataId, DataRecord, DataWriter, ServiceName, Slot},
     state::State,
@@ -78,14 +80,16 @@ pub(super) fn list_effects(comparison: &Comparison<'_>) -> Vec<DataEffect> {
             continue;
         };
         if let Some(earlier) = earlier_image.filter(|earlier| !is_same_image(earlier, &used.image)) {
+            let is_shown_by_file = !is_earlier_image(comparison, used, &earlier);
             let kind = EffectKind::AnotherImage { before: earlier, after: used.image.clone() };
-            effects.push(DataEffect::new(&used.service, &used.data, kind));
+            effects.push(DataEffect { is_shown_by_file, ..DataEffect::new(&used.service, &used.data, kind) });
         }
         if is_new_writer && has_tasks(after, &used.service) {
-            let kinds = list_other_writers(comparison, used)
-                .into_iter()
-                .map(|other| EffectKind::AnotherWriter { other });
-            effects.extend(kinds.map(|kind| DataEffect::new(&used.service, &used.data, kind)));
+            for other in list_other_writers(comparison, used) {
+                let is_shown_by_file = !is_second_database(comparison, used, &other);
+                let effect = DataEffect::new(&used.service, &used.data, EffectKind::AnotherWriter { other });
+                effects.push(DataEffect { is_shown_by_file, ..effect });
+            }
         }
     }
     effects
@@ -182,17 +186,39 @@ fn list_other_writers(comparison: &Comparison<'_>, used: &Use) -> BTreeSet<Servi
     others.take(MAX_OTHER_WRITERS).map(|other| other.service.clone()).collect()
 }
 
+/// Returns whether `used` and the service `other` are servers of one database, with the same files.
+fn is_second_database(comparison: &Comparison<'_>, used: &Use, other: &ServiceName) -> bool {
+    // Another stack may have its own directory of this name on another node.
+    let is_same_data = other.stack == used.service.stack || matches!(used.data, DataId::Volume(_));
+    let is_twin = |writer: &Use| {
+        writer.service == *other
+            && writer.place == used.place
+            && writer.target == used.target
+            && is_same_program(&writer.image, &used.image)
+    };
+    is_database(&used.image)
+        && is_same_data
+        && !comparison.is_job(&used.service)
+        && !comparison.is_job(other)
+        && comparison.index_writers().get(&used.root).is_some_and(|writers| writers.iter().any(is_twin))
+}
+
 /// Returns an effect if several tasks begin to write what one task has had for itself.
 fn find_more_tasks(comparison: &Comparison<'_>, used: &Use) -> Option<DataEffect> {
     let service = comparison.after.service_named(&used.service)?;
     let tasks = count_most_tasks(service).filter(|tasks| *tasks > 1 && used.slot.is_none())?;
     let previous =
         comparison.before.service_named(&used.service).and_then(|previous| count_most_tasks(previous));
-    // Autoscaling adds its tasks without a plan, so this is the last plan before the data is shared.
-    let is_new = if service.spec.active_scale().is_some() {
+    let is_shown_by_file = !is_database(&used.image);
+    let is_new = if !is_shown_by_file {
+        // Two servers also damage what they have only just created.
+        previous.is_none_or(|previous| previous <= 1) || !has_mounted(comparison.before, used)
+    } else if service.spec.active_scale().is_some() {
+        // Autoscaling adds its tasks without a plan, so this is the last plan before the data is shared.
         previous.is_none_or(|previous| previous <= 1)
     } else {
         previous == Some(1) && comparison.before.may_be_written(&used.data)
     };
-    is_new.then(|| DataEffect::new(&used.service, &used.data, EffectKind::MoreTasks { tasks }))
+    let effect = DataEffect::new(&used.service, &used.data, EffectKind::MoreTasks { tasks });
+    is_new.then_some(DataEffect { is_shown_by_file, ..effect })
 }

@@ -6,7 +6,7 @@
 
 use crate::{
     command::{Rollback, UnstartedImage},
-    data_effects::{DataEffect, DeclaredVolumes, EffectKind, list_data_effects},
+    data_effects::{DataEffect, DeclaredVolumes, EffectKind, find_started_spec, list_data_effects},
     event::Event,
     handlers::derive_rollback,
     model::{
@@ -356,24 +356,6 @@ impl<'a> Check<'a> {
         let is_cut_off = is_abandoned || restored.spec.template.container.has_mount_at(target);
         (differs && is_cut_off).then_some((RiskKind::LeftData, None))
     }
-}
-
-/// Returns the last spec of a service of which a task may have started, or may start at any moment.
-fn find_started_spec<'a>(state: &'a State, stack: &'a Stack, name: &ServiceName) -> Option<&'a ServiceSpec> {
-    let service = state.service_named(name);
-    let mut spec = service.map(|service| &*service.spec);
-    for (release, change) in stack.list_changes(&name.service) {
-        let has_started = |spec: &ServiceSpec| {
-            change.progress != Progress::Waiting
-                || service
-                    .is_some_and(|service| state.may_have_run(service, get_image(spec), release.created))
-        };
-        if spec.is_some_and(has_started) {
-            break;
-        }
-        spec = change.before.as_deref();
-    }
-    spec
 }
 
 /// Returns whether the image of `started` may have left data that the image of `restored` cannot read. The

@@ -202,6 +202,79 @@ fn a_second_replica_is_named_once_and_only_for_shared_data() {
 }
 
 #[test]
+fn an_earlier_image_needs_consent_on_written_data() {
+    let db = |image: &str| vec![("db", create_service(image, VOLUME))];
+    for (first, second) in [("db:9.6", "db:17-alpine"), ("db:3fa9c21", "db:1be07d4"), ("db:old", "other:new")]
+    {
+        let mut world = start(db(first));
+        assert_eq!(predict(&world, db(second)), ["db another-image"], "{second}");
+        apply(&mut world, create_stack("shop", db(second)));
+        write(&mut world, DB);
+        assert_eq!(predict(&world, db(first)), ["db another-image!"], "{first}");
+        apply(&mut world, create_stack("shop", db(first)));
+        write(&mut world, DB);
+        assert_eq!(predict(&world, db(second)), ["db another-image"], "{second} can be tried again");
+    }
+
+    // A lower version need not have run here, and the data remembers its image after a `down`.
+    let mut world = start(db("db:2"));
+    assert_eq!(predict(&world, db("db:1")), ["db another-image!"]);
+    take_down(&mut world);
+    assert_eq!(predict(&world, db("db:1")), ["db another-image!"]);
+}
+
+#[test]
+fn an_image_that_has_not_started_can_be_reverted() {
+    let db = |image: &str| create_service(image, VOLUME);
+    let mut world = start(vec![("db", db("db:1"))]);
+    let spec = create_stack("shop", vec![("db", db("db:2"))]);
+    world.request(Command::ApplyStack { spec, expected_version: None }).expect("the spec is valid");
+    let effects = predict(&world, vec![("db", db("db:1"))]);
+    assert!(effects.iter().all(|effect| !effect.ends_with('!')), "{effects:?}");
+}
+
+#[test]
+fn an_own_build_can_be_reverted_unless_it_is_a_database() {
+    let revert = |earlier: ServiceSpec, later: ServiceSpec| {
+        let mut world = start(vec![("db", later)]);
+        let (host, cache) = ("registry.test".to_owned(), Some(true));
+        let set = Command::SetRegistry { host, mirrors: None, plain_http: None, default: None, cache };
+        world.request(set).expect("the host is valid");
+        predict(&world, vec![("db", earlier)])
+    };
+    let pull = |image: &str| create_service(&format!("registry.test/{image}"), VOLUME);
+    assert_eq!(revert(pull("shop:1"), pull("shop:2")), ["db another-image"]);
+    assert_eq!(revert(pull("postgres:16"), pull("postgres:17")), ["db another-image!"]);
+    let build = |image: &str, base: &str| {
+        modify(create_service(image, VOLUME), |spec| {
+            spec.rollback_hints.is_built = true;
+            base.clone_into(&mut spec.rollback_hints.base_image);
+        })
+    };
+    assert_eq!(revert(build("shop:1", "node:20"), build("shop:2", "node:22")), ["db another-image"]);
+    assert_eq!(revert(build("shop:1", "mysql:8"), build("shop:2", "mysql:9")), ["db another-image!"]);
+}
+
+#[test]
+fn a_second_server_of_a_database_needs_consent() {
+    let db = |source, replicas| {
+        modify(create_service("postgres:17", source), |spec| spec.mode = Mode::Replicated { replicas })
+    };
+    assert_eq!(predict(&World::at_newest_level(1), vec![("db", db(VOLUME, 2))]), ["db more-tasks!"]);
+    let mut world = start(vec![("db", db(VOLUME, 1))]);
+    assert_eq!(
+        predict(&world, vec![("db", db(VOLUME, 1)), ("copy", db(VOLUME, 1))]),
+        ["copy another-writer!"]
+    );
+    for (replicas, expected) in [(1, &["db more-tasks!"][..]), (0, &["db more-tasks!"][..]), (2, &NONE[..])] {
+        apply(&mut world, create_stack("shop", vec![("db", db(VOLUME, replicas))]));
+        assert_eq!(predict(&world, vec![("db", db(VOLUME, 3))]), expected, "from {replicas}");
+    }
+    let world = start(vec![("db", db(SOURCES[2].0, 1))]);
+    assert_eq!(predict(&world, vec![("db", db(SOURCES[2].0, 2))]), NONE);
+}
+
+#[test]
 fn another_subpath_is_other_data() {
     let mount = |subpath: &str| {
         let kind = MountKind::Volume {

@@ -186,7 +186,7 @@ async fn check_images(client: &Client, adoption: &Adoption) -> Result<()> {
                 return Err(Failure::failed(format!(
                     "{name} has got another image, so Docker's old program would meet new data; if it can \
                      read that, first run: {}",
-                    advise_wharf(["update", &service.name, "--image", adopted]),
+                    advise_wharf(["update", &service.name, "--image", adopted, "--accept-loss"]),
                     name = service.name
                 )));
             }

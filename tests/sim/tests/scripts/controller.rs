@@ -138,7 +138,11 @@ pub mod access {
             Requester { rights: self.rights(), account: None, vault: &self.vault, now: self.published.now() }
         }
 
-        pub async fn propose(&self, _: RequestId, command: Command) -> Result<Committed, Status> {
+        pub async fn propose(&self, request: RequestId, command: Command) -> Result<Committed, Status> {
+            self.propose_change(request, command).await
+        }
+
+        pub async fn propose_change(&self, _: RequestId, command: Command) -> Result<Committed, Status> {
             self.check(&self.published.state(), &command)?;
             self.published.execute(command).map_err(WriteError::from)?;
             Ok(Committed { index: self.published.view().index, reply: Reply::Done })

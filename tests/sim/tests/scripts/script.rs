@@ -76,6 +76,8 @@ pub enum Action {
     Scale {
         #[arg(required = true, value_parser = parse_pair::<u32>)]
         replicas: Vec<(String, u32)>,
+        #[arg(long)]
+        accept_loss: bool,
     },
     Down {
         stack: String,

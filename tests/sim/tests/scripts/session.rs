@@ -139,10 +139,13 @@ impl Session {
             Action::Undo { name, to, with_data } => {
                 self.notes = deploy::undo(client, name, *to, *with_data, output).await?;
             }
-            Action::Scale { replicas } => {
+            Action::Scale { replicas, accept_loss } => {
                 let replicas = replicas.iter().cloned().collect();
-                let response =
-                    write_request!(client, scale_services, ScaleServicesRequest { replicas: replicas });
+                let response = write_request!(
+                    client,
+                    scale_services,
+                    ScaleServicesRequest { replicas: replicas, accepts_loss: *accept_loss }
+                );
                 for note in response.notes {
                     *output += &format!("{}: {}: {}\n", note.severity, note.service, note.text);
                 }

@@ -123,7 +123,8 @@ impl Story {
             // The file does not show that the path has moved, so a warning is not enough.
             has_warned = self.session.was_refused;
         }
-        if self.session.was_refused && self.has_other_data_in_files {
+        // The database of the stories tolerates a second server, which its user has to say.
+        if self.session.was_refused && (self.has_other_data_in_files || self.project.replicas > 1) {
             self.run("apply --accept-loss --quiet\n").await;
         }
         let consent = Consent {

@@ -64,7 +64,7 @@ pub struct Project {
     mounts: u32,
     revision: u32,
     version: u32,
-    replicas: u32,
+    pub replicas: u32,
     pub has_failing_web: bool,
     /// True if the database has `x-wharf-update`.
     pub follows_tag: bool,

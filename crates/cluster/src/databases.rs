@@ -1,4 +1,4 @@
-//! Recognizes a new major version of a well-known database. Such a version refuses the earlier data, or
+//! Recognizes well-known databases, and their new major versions. Such a version refuses the earlier data, or
 //! converts it for good.
 
 use crate::{
@@ -27,6 +27,11 @@ fn find_numbering(image: &str) -> Option<Numbering> {
         }
         _ => return None,
     })
+}
+
+/// Returns whether `image` is a well-known database.
+pub(crate) fn is_database(image: &str) -> bool {
+    find_numbering(image).is_some()
 }
 
 impl Numbering {
