@@ -17,8 +17,7 @@ use tonic::Status;
 use wharf_client::{request_id, stops::Switch};
 use wharf_proto::v1::{
     ApproveSourceRequest, DismissNoticeRequest, PromoteRolloutRequest, RestartServiceRequest,
-    ScaleServicesRequest, SetAvailabilityRequest, SiteCertificateRequest, SourceRequest,
-    proxy_api_client::ProxyApiClient,
+    SetAvailabilityRequest, SiteCertificateRequest, SourceRequest, proxy_api_client::ProxyApiClient,
 };
 
 use crate::{
@@ -67,6 +66,7 @@ pub(crate) fn execute<'a>(
         "undo" => Box::pin(releases::undo(visitor, form)),
         "roll-back" => Box::pin(releases::roll_back(visitor, form)),
         "set-image" => Box::pin(stacks::set_image(visitor, form, registry)),
+        "scale" => Box::pin(stacks::scale(visitor, form)),
         "read-plan" => Box::pin(async move { Ok(Reply::Show(source::load_plan(visitor, name).await)) }),
         "list-updates" => Box::pin(updates::list(visitor, name)),
         "check-updates" => Box::pin(updates::check(visitor, name)),
@@ -121,16 +121,6 @@ async fn make_call(visitor: &Visitor, action: &str, form: &Fields) -> Result<Rep
             let request = ApproveSourceRequest { request_id, name: name.clone(), deployment };
             visitor.source_api().approve_source(request).await?;
             format!("Deploying {name}.")
-        }
-        "scale" => {
-            let replicas: u32 = parse_number(form, "replicas")?;
-            api.scale_services(ScaleServicesRequest {
-                request_id,
-                replicas: [(name.clone(), replicas)].into(),
-                ..Default::default()
-            })
-            .await?;
-            format!("Scaling {name} to {}.", count(replicas, "task"))
         }
         // A restart of a job runs it, so both actions make the same call.
         "restart" | "run" => {

@@ -220,6 +220,13 @@ fn no_way_in_damages_the_data_of_a_database_without_consent() {
         let updated = cluster.docker().run(&["service", "update", "--quiet", option, value, "shop_web"]);
         expect_refusal(&String::from_utf8_lossy(&updated.stderr), harm);
     }
+    let ask = |action: &str, field: &str| post_to_console(&cluster, action, &["name=shop/web", field]);
+    expect_refusal(&ask("set-image", &format!("image={old}")), conversion);
+    expect_refusal(&ask("scale", "replicas=2"), sharing);
+    let next = old.replace(":16", ":18");
+    cluster.run_ok(&["image", "tag", &old, &next]);
+    let asked = ask("set-image", &format!("image={next}"));
+    assert!(asked.contains("new major version") && asked.contains("Nothing was changed"), "{asked}");
     assert_eq!(cluster.wait_for_running("shop/web", 1, 60).remove(0).id, task);
 
     cluster.run_line("scale shop/web=2 --accept-loss");

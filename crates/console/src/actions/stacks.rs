@@ -1,4 +1,4 @@
-//! Stops, starts and removes stacks, and changes the image of a service.
+//! Stops, starts and removes stacks, and changes the image and the number of tasks of a service.
 
 use futures::future::join_all;
 use maud::html;
@@ -7,17 +7,19 @@ use wharf_client::{request_id, stops::Switch};
 use wharf_cluster::{access::Action, model::RUN_STACK};
 use wharf_proto::{
     display::{service_image, strip_digest},
-    plans::describe_unshown_losses,
     remarks::list_remarks,
-    v1::{ApplyStackRequest, GetRequest, Kind, RemoveStackRequest, Service, Stack, StackSpec},
+    v1::{
+        ApplyStackRequest, GetRequest, Kind, PlanStackResponse, RemoveStackRequest, ScaleServicesRequest,
+        Service, Stack, StackSpec,
+    },
 };
 use wharf_units::text::clean_message;
 
-use super::{Reply, check_typed_name};
+use super::{Reply, check_typed_name, parse_number};
 use crate::{
     api::{Result, Visitor, list_request},
     compose,
-    html::buttons::render_button,
+    html::{buttons::render_button, count},
     route::Fields,
     stopping::is_lasting_container,
 };
@@ -95,14 +97,19 @@ pub(super) async fn set_image(visitor: &Visitor, form: &Fields, registry: Option
         Some(pinned) => {
             let plan = visitor.client().plan_changes(&changes, /* show_values */ false).await?;
             let accepts_loss = !form.get("accept-loss").is_empty();
+            let warnings = list_warnings(&plan);
             if plan.has_unshown_loss && !accepts_loss {
-                return Ok(ask_for_loss(name, &pinned, &describe_unshown_losses(&plan)));
+                let fields = [("name", name), ("image", pinned.as_str()), ("accept-loss", "on")];
+                return Ok(ask(&warnings, "set-image", &fields, "Accept the loss, and update"));
+            }
+            if !warnings.is_empty() && !accepts_loss && form.get("warned").is_empty() {
+                let fields = [("name", name), ("image", pinned.as_str()), ("warned", "on")];
+                return Ok(ask(&warnings, "set-image", &fields, "Update nevertheless"));
             }
             apply_changes(visitor, changes, version, accepts_loss).await?;
             let mut text = format!("Updating {name} to {}.", strip_digest(&pinned));
-            text.extend(
-                list_remarks(&plan).iter().map(|remark| format!(" {}: {}.", remark.heading, remark.text)),
-            );
+            let notes = list_remarks(&plan).into_iter().filter(|remark| !remark.kind.is_harmful());
+            text.extend(notes.map(|remark| format!(" {}: {}.", remark.heading, remark.text)));
             text
         }
         None => format!("{name} has this image already."),
@@ -111,17 +118,45 @@ pub(super) async fn set_image(visitor: &Visitor, form: &Fields, registry: Option
     Ok(Reply::done(&text))
 }
 
-/// Returns the notice about the losses that a pinned image would bring, with the button that accepts them.
-fn ask_for_loss(service: &str, image: &str, losses: &str) -> Reply {
-    let fields = [("name", service), ("image", image), ("accept-loss", "on")];
-    let question = format!("Update {service} although it loses data?");
+/// Sets the number of tasks of a service, as `wharf scale` does.
+pub(super) async fn scale(visitor: &Visitor, form: &Fields) -> Result<Reply> {
+    let name = form.get("name");
+    let replicas: u32 = parse_number(form, "replicas")?;
+    let accepts_loss = !form.get("accept-loss").is_empty();
+    let create_request = |is_dry_run| ScaleServicesRequest {
+        request_id: request_id(),
+        replicas: [(name.to_owned(), replicas)].into(),
+        accepts_loss,
+        is_dry_run,
+    };
+    if !accepts_loss {
+        let response = visitor.api().scale_services(create_request(/* is_dry_run */ true)).await?;
+        let plan = PlanStackResponse { notes: response.into_inner().notes, ..PlanStackResponse::default() };
+        let warnings = list_warnings(&plan);
+        if !warnings.is_empty() {
+            let fields = [("name", name), ("replicas", form.get("replicas")), ("accept-loss", "on")];
+            return Ok(ask(&warnings, "scale", &fields, "Scale nevertheless"));
+        }
+    }
+    visitor.api().scale_services(create_request(/* is_dry_run */ false)).await?;
+    Ok(Reply::done(&format!("Scaling {name} to {}.", count(replicas, "task"))))
+}
+
+/// Returns what a user has to read before a plan is carried out.
+fn list_warnings(plan: &PlanStackResponse) -> Vec<String> {
+    let harmful = list_remarks(plan).into_iter().filter(|remark| remark.kind.is_harmful());
+    harmful.map(|remark| format!("{}: {}.", remark.heading, remark.text)).collect()
+}
+
+/// Returns the notice with the warnings about an action, and the button that takes it with these `fields`.
+fn ask(warnings: &[String], action: &str, fields: &[(&str, &str)], label: &str) -> Reply {
     Reply::Show(html! {
         div #notice role="status" {
             p .bad {
-                span { (clean_message(losses)) ". Nothing was changed." }
+                span { (clean_message(&warnings.join(" "))) " Nothing was changed." }
                 button type="button" data-dismiss { "Close" }
             }
-            (render_button("set-image", &fields, "Accept the loss, and update", &question))
+            (render_button(action, fields, label, "Go on despite the warnings?"))
         }
     })
 }

@@ -32,7 +32,12 @@ pub(crate) async fn scale(client: &Client, args: Scale, wait_timeout: Duration) 
     losses::report_own_files(client, &emptied).await;
     // The wait below ignores the rollouts and failures from before the change.
     let before = follow::record_state_of_services(client, &scaled).await?;
-    let request = ScaleServicesRequest { request_id: request_id(), replicas, accepts_loss: args.accept_loss };
+    let request = ScaleServicesRequest {
+        request_id: request_id(),
+        replicas,
+        accepts_loss: args.accept_loss,
+        is_dry_run: false,
+    };
     let response = client.write(request, async |mut api, request| api.scale_services(request).await).await?;
     print_warnings(&response.notes);
     if args.detach {

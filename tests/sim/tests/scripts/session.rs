@@ -144,7 +144,11 @@ impl Session {
                 let response = write_request!(
                     client,
                     scale_services,
-                    ScaleServicesRequest { replicas: replicas, accepts_loss: *accept_loss }
+                    ScaleServicesRequest {
+                        replicas: replicas,
+                        accepts_loss: *accept_loss,
+                        is_dry_run: false
+                    }
                 );
                 for note in response.notes {
                     *output += &format!("{}: {}: {}\n", note.severity, note.service, note.text);
