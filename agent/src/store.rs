@@ -21,7 +21,7 @@ use wharf_proto::v1::{AssignedTask, Generation};
 
 use crate::tasks::task::Status;
 
-use database::{CONTROLLERS, GENERATION, JOIN_ADDRESSES};
+use database::{CONTROLLERS, GENERATION, JOIN_ADDRESSES, REFUSED_PROCESS};
 use pending::Key;
 use writer::Writer;
 
@@ -190,6 +190,20 @@ impl Store {
         let bytes = serde_json::to_vec(addresses)?;
         self.writer.enqueue([(Key::Record(record), Some(bytes))]);
         Ok(())
+    }
+
+    /// Returns the process id under which the agent was refused since its last session.
+    ///
+    /// # Errors
+    /// If the database cannot be read.
+    pub fn refused_process(&self) -> Result<Option<String>, StoreError> {
+        let bytes = self.writer.read(|txn| database::read_record(txn, REFUSED_PROCESS))?;
+        Ok(bytes.and_then(|bytes| String::from_utf8(bytes).ok()))
+    }
+
+    /// Stores the process id under which the agent was refused, or removes it.
+    pub fn set_refused_process(&self, id: Option<&str>) {
+        self.writer.enqueue([(Key::Record(REFUSED_PROCESS), id.map(|id| id.as_bytes().to_vec()))]);
     }
 
     /// Returns why writes fail at present, or `None` if they succeed.

@@ -163,9 +163,13 @@ impl Session {
     /// Keeps a session for as long as the process runs.
     pub async fn run(self) -> Infallible {
         let mut backoff = Backoff::default();
+        // The id tells this process from another agent with the same identity. A refused copy of a node keeps
+        // its id, so that the leader knows it after a restart, at any address.
+        let refused_process = self.store.refused_process().ok().flatten();
+        let process_id = refused_process.unwrap_or_else(|| format!("{:032x}", fastrand::u128(..)));
         loop {
             let mut was_connected = false;
-            let (address, end) = self.run_once(&mut was_connected).await;
+            let (address, end) = self.run_once(&process_id, &mut was_connected).await;
             if was_connected {
                 backoff.reset();
             }
@@ -188,6 +192,7 @@ impl Session {
                     tracing::error!(%end, "no session");
                 }
                 SessionError::Failed { code: Code::AlreadyExists, .. } => {
+                    self.store.set_refused_process(Some(process_id.as_str()));
                     self.worker.mark_refused();
                     tracing::error!(
                         %end,
@@ -239,7 +244,7 @@ impl Session {
 
     /// Runs one session. Returns the controller's address, if one was reached, and why the session ended.
     /// Sets `was_connected` if the controller accepted the session.
-    async fn run_once(&self, was_connected: &mut bool) -> (Option<String>, SessionError) {
+    async fn run_once(&self, process_id: &str, was_connected: &mut bool) -> (Option<String>, SessionError) {
         let connected = match self.dialer.connect().await {
             Ok(connected) => connected,
             Err(error) => return (None, error.into()),
@@ -248,7 +253,10 @@ impl Session {
         self.worker.secrets().project_files().set_controller(connected.channel.clone());
         self.worker.standbys().set_controller(connected.channel.clone());
         let client = exchange::create_client(connected.channel.clone());
-        let end = match self.run_session(client, &connected.address, connected.channel, was_connected).await {
+        let end = match self
+            .run_session(client, &connected.address, connected.channel, process_id, was_connected)
+            .await
+        {
             Ok(never) => match never {},
             Err(end) => end,
         };

@@ -31,6 +31,8 @@ pub(super) const CONTROLLERS: &str = "controllers";
 /// Record with the addresses that were last given with `--join`. The agent tries them if no current address
 /// responds.
 pub(super) const JOIN_ADDRESSES: &str = "join";
+/// Record with the process id under which the agent was refused, because another one had its identity.
+pub(super) const REFUSED_PROCESS: &str = "refused-process";
 
 /// Size of the database's cache. A small cache is enough, because the database is small, is read when the
 /// agent starts, and is only written afterwards.

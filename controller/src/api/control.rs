@@ -174,6 +174,7 @@ implement_calls! {
         remove_node(RemoveNodeRequest) -> WriteResponse = removals::remove_node;
         plan_removal(PlanRemovalRequest) -> v1::RemovalPlan = removals::plan_removal;
         replace_node(ReplaceNodeRequest) -> WriteResponse = nodes::replace_node;
+        forget_node_copies(ForgetNodeCopiesRequest) -> WriteResponse = nodes::forget_copies;
         declare_nodes_down(DeclareNodesDownRequest) -> WriteResponse = node_down::declare_down;
         remove_controller(RemoveControllerRequest) -> WriteResponse = members::remove;
         set_controller_votes(SetControllerVotesRequest) -> WriteResponse = members::set_votes;

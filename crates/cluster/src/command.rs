@@ -506,6 +506,10 @@ pub enum Command {
         /// True if the new node has the data of the volumes that are on the old one.
         volumes: bool,
     },
+    /// Proposed by the dispatcher: a copy of a node's machine was refused. (Since feature level 10.)
+    RefuseNodeCopy { node: NodeId, copy: crate::model::RefusedCopy },
+    /// Forgets the refused copies of a node's machine. (Since feature level 10.)
+    ForgetNodeCopies { node: NodeId },
     /// Sets the availability of a node. A drain takes all its tasks at once.
     SetAvailability { node: NodeId, availability: Availability },
     /// Drains a node within the budgets of its services. (Since feature level 9.)

@@ -161,6 +161,8 @@ pub enum Event {
     NodeRemoved { node: NodeId },
     /// A node was renamed.
     NodeRenamed { node: NodeId, name: String },
+    /// The refused copies of a node's machine changed.
+    NodeCopiesSet { node: NodeId, copies: Vec<crate::model::RefusedCopy> },
     /// A node's agent sent a new description.
     NodeDescribed { node: NodeId, description: Arc<NodeDescription> },
     /// The connection state of a node, or its message, changed.

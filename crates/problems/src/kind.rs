@@ -45,6 +45,7 @@ define_kinds! {
     ControllerUnreachable: "controller-unreachable", Controller;
     ControllerTroubled: "controller-troubled", Controller;
     NodeLost: "node-lost", Node;
+    NodeCopied: "node-copied", Node;
     NodeTroubled: "node-troubled", Node;
     PortTaken: "port-taken", Node;
     NodesUnreached: "nodes-unreached", Node;

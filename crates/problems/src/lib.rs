@@ -92,7 +92,7 @@ pub use legacy::{
 };
 pub use machines::{
     describe_loss_risk, describe_lost_leader, describe_proxy_failure, find_controller_problems,
-    find_incomplete_adoption, find_node_problem, warn_about_volume_data,
+    find_incomplete_adoption, find_node_problem, find_refused_copies, warn_about_volume_data,
 };
 pub use missing_data::find_missing_data_problem;
 pub use notices::list_notices;

@@ -242,6 +242,29 @@ fn find_adoption_problem(name: &str, description: &NodeDescription) -> Option<Pr
     Some(create_problem(kind, name, Severity::Critical, title, reason, remedies))
 }
 
+/// Returns the problem of a node of whose machine the cluster has refused copies.
+#[must_use]
+pub fn find_refused_copies(state: &State, node: NodeId) -> Option<Problem> {
+    let node = state.node(node).filter(|node| !node.refused_copies.is_empty())?;
+    let addresses = BTreeSet::from_iter(node.refused_copies.iter().map(|copy| copy.address.as_str()));
+    let name = node.name.as_str();
+    let reason = format!(
+        "The node is the machine at {}. A second agent with its identity was refused at {}, and stays out, \
+         because its data may be older",
+        node.description.address,
+        Vec::from_iter(addresses).join(", ")
+    );
+    let remedies = vec![
+        advise_on_machine("On the copy, and not on the node, run:", &["wharf-agent", "reset", "--yes"]),
+        advise(
+            "When the copy is reset or deleted, or is to replace the stopped original:",
+            &["node", "forget-copies", name],
+        ),
+    ];
+    let title = format!("A copy of node {name} was refused");
+    Some(create_problem(Kind::NodeCopied, name, Severity::Warning, title, &reason, remedies))
+}
+
 /// Returns the problem of a node whose projects are between Docker and Wharf. Their sites are down for most
 /// of that time, and no service exists that could have a problem. The stage is stored before Docker stops
 /// anything, so this needs no report of the node.

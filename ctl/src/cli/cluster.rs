@@ -135,6 +135,21 @@ Examples:
         #[arg(short, long)]
         yes: bool,
     },
+    /// Forget the refused copies of a node's machine
+    ///
+    /// A copy of a node's disk is refused until you run this command. Run it when you have reset or deleted
+    /// the copy. A copy that still runs is refused again if the original is connected. Otherwise it becomes
+    /// the node, and services start on its data.
+    #[command(after_help = "\
+Example:
+  wharf node forget-copies a1")]
+    ForgetCopies {
+        /// Name or ID of the node
+        node: String,
+        /// Do not prompt for confirmation
+        #[arg(short, long)]
+        yes: bool,
+    },
     /// Remove a node from the cluster
     ///
     /// Lists the volumes that have data on the node, also with --yes. Their data is not deleted: it stays on

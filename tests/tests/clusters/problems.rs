@@ -297,6 +297,7 @@ fn check_all_kinds_are_seen(observer: &Observer) {
         Kind::StateBackupFailing,
         Kind::RepositoryUnusable,
         Kind::NodeRemoved,
+        Kind::NodeCopied,
         Kind::RegistryUnreachable,
         Kind::RegistryUnreplicated,
         Kind::RegistryDiverged,

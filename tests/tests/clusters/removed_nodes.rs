@@ -1,4 +1,5 @@
-//! A node that was removed stops serving. A node that a restored cluster merely does not know continues.
+//! A node that was removed stops serving. A node that a restored cluster merely does not know continues. A
+//! copy of a node stays out.
 
 use std::fs;
 
@@ -113,4 +114,35 @@ fn a_removed_node_stops_and_an_unknown_one_continues() {
     let [has_routes, _, has_container] = observe(&cluster);
     assert!(has_routes && has_container, "routes: {has_routes}, container: {has_container}");
     assert_eq!(cluster.read_log("a2").matches(STOP_MESSAGE).count(), stops);
+}
+
+#[test]
+fn a_refused_copy_of_a_node_stays_out_until_an_admin_decides() {
+    const REFUSAL: &str = "another agent uses this node's identity";
+    let mut cluster =
+        Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::with_real_timeouts() });
+    cluster.allow_error(REFUSAL);
+    cluster.kill_agent(1);
+    reset_agent(&cluster, 1);
+    cluster.run_line("node rm a2 --force --yes");
+    let [original, copy] = [0, 1].map(|index| cluster.agent_dirs(index).1);
+    fs::create_dir_all(&copy).expect("create the data directory");
+    let copied = std::process::Command::new("cp").arg("-a").arg(original.join("identity")).arg(copy).status();
+    assert!(copied.expect("run cp").success());
+    cluster.start_agent(1);
+    let has_problem = |text: &String| text.contains("node-copied:a1");
+    let status = wait_until("the copy is a problem", 90, || cluster.read_status(""), has_problem);
+    assert!(status.contains(&cluster.agent_host(1).address), "{status}");
+
+    cluster.kill_agent(1);
+    cluster.kill_agent(0);
+    wait_until("the node is lost", 90, || cluster.nodes(), |nodes| nodes[0].state != "ready");
+    let refusals = cluster.read_log("a2").matches(REFUSAL).count();
+    cluster.start_agent(1);
+    wait_for_log(&cluster, REFUSAL, refusals + 1);
+    assert_ne!(cluster.nodes()[0].state, "ready");
+
+    cluster.run_line("node forget-copies a1 --yes");
+    wait_until("the copy is the node", 90, || cluster.nodes(), |nodes| nodes[0].state == "ready");
+    wait_until("the problem ends", 90, || cluster.read_status(""), |text| !has_problem(text));
 }

@@ -8,7 +8,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
-use std::sync::LazyLock;
 use std::time::Duration;
 
 use futures::future::OptionFuture;
@@ -37,9 +36,6 @@ const REMOVAL_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Smallest number of heartbeats between two messages with usage measurements. Heartbeats become rarer in
 /// large clusters, so these messages do, too.
 const HEARTBEATS_PER_USAGE: u32 = 4;
-
-/// Distinguishes this process from another agent with the same identity.
-static PROCESS_ID: LazyLock<String> = LazyLock::new(|| format!("{:032x}", fastrand::u128(..)));
 
 /// A session that the controller has accepted.
 struct ConnectedSession<'a> {
@@ -82,6 +78,7 @@ impl Session {
         mut client: AgentApiClient<Channel>,
         address: &str,
         channel: Channel,
+        process_id: &str,
         was_connected: &mut bool,
     ) -> Result<Infallible, SessionError> {
         let generation = self.worker.generation();
@@ -95,7 +92,7 @@ impl Session {
             description: Some(description.borrow_and_update().clone()),
             // The default generation means that this agent has never had an assignment.
             held: (generation != Generation::default()).then_some(generation),
-            process: PROCESS_ID.clone(),
+            process: process_id.to_owned(),
             volumes: Some(VolumesHeld { directories: remembered, ..held }),
             // This agent understands two compact forms of network updates that older agents do not.
             takes_peer_changes: true,
@@ -103,6 +100,7 @@ impl Session {
         };
         let mut exchange = Exchange::open(&mut client, hello, &self.reports).await?;
         *was_connected = true;
+        self.store.set_refused_process(/* id */ None);
         self.seen_address.send_replace(exchange.seen_address);
         self.worker.set_connected(true);
         self.floating_address.set_connected(true);

@@ -17,7 +17,10 @@ use wharf_cluster::{
 };
 use wharf_proto::{
     convert::parse_availability,
-    v1::{ReplaceNodeRequest, SetAvailabilityRequest, SetNodeLabelsRequest, StrandedService, WriteResponse},
+    v1::{
+        ForgetNodeCopiesRequest, ReplaceNodeRequest, SetAvailabilityRequest, SetNodeLabelsRequest,
+        StrandedService, WriteResponse,
+    },
 };
 
 /// Largest number of labels that one request changes.
@@ -90,6 +93,15 @@ fn check_labels(set: &BTreeMap<String, String>, remove: &[String]) -> Result<(),
         }
     }
     Ok(())
+}
+
+/// Forgets the refused copies of a node's machine.
+pub(super) async fn forget_copies(
+    call: &Call,
+    request: ForgetNodeCopiesRequest,
+) -> Result<WriteResponse, Status> {
+    let node = find_node(call, &request.node)?;
+    write(call, &request.request_id, Command::ForgetNodeCopies { node }).await
 }
 
 /// Lets the node `by` take the place and the name of `node`.

@@ -32,7 +32,8 @@ use wharf_problems::{
     describe_proxy_failure, find_backup_problem, find_certificate_problems, find_clock_problem,
     find_controller_problems, find_disk_problem, find_excess_names, find_incomplete_adoption,
     find_missing_data_problem, find_node_problem, find_overdue_time, find_record_problem,
-    find_source_problems, find_target_problem, find_timing_problems, warn_about_volume_data,
+    find_refused_copies, find_source_problems, find_target_problem, find_timing_problems,
+    warn_about_volume_data,
 };
 use wharf_proto::v1::{self, Problem};
 
@@ -268,8 +269,12 @@ impl Examiner {
                     announce_failovers(problem, state, *id);
                     warn_about_volume_data(problem, state, *id);
                 }
-                let problems =
-                    Vec::from_iter(problem.into_iter().chain(find_incomplete_adoption(state, *id)));
+                let problems = Vec::from_iter(
+                    problem
+                        .into_iter()
+                        .chain(find_incomplete_adoption(state, *id))
+                        .chain(find_refused_copies(state, *id)),
+                );
                 let mut examination = Examination::from(problems).with_failovers(state, *id, *now);
                 if !state.node(*id)?.description.missing_programs.is_empty() {
                     examination.repeat_by(now.plus(PROGRAM_INTERVAL));

@@ -111,6 +111,7 @@ impl Queue {
             Event::NodeRegistered { node } => self.add_node(state, node.id),
             Event::NodeRemoved { node }
             | Event::NodeRenamed { node, .. }
+            | Event::NodeCopiesSet { node, .. }
             | Event::NodeDescribed { node, .. }
             | Event::NodeStateChanged { node, .. }
             | Event::AvailabilityChanged { node, .. }

@@ -37,6 +37,8 @@ impl Command {
             Command::RemoveNode { node, force } => nodes::remove(*node, *force),
             Command::ReplaceNode { node, by, volumes } => nodes::replace(*node, *by, *volumes),
             Command::SetAvailability { node, availability } => nodes::set_availability(*node, *availability),
+            Command::RefuseNodeCopy { node, copy } => nodes::refuse_copy(*node, copy),
+            Command::ForgetNodeCopies { node } => nodes::forget_copies(*node),
             Command::DrainNode { node } => nodes::drain(*node),
             Command::SetNodeLabels { node, set, remove } => nodes::set_labels(*node, set, remove),
             Command::DescribeNode { node, description } => nodes::describe(*node, description),

@@ -14,11 +14,14 @@ use crate::{
     level::Level,
     model::{
         AuditEntry, Availability, INGRESS_NETWORK, Node, NodeDescription, NodeState, NodeStatus, NodeVolumes,
-        RUN_STACK, Volume, local_name::is_created_on,
+        RUN_STACK, RefusedCopy, Volume, local_name::is_created_on,
     },
     state::{Rejection, State, volumes::standby_units::check_arbiter_removal},
 };
 use std::{collections::BTreeMap, sync::Arc};
+
+/// Largest number of refused copies that a node remembers.
+const MAX_REFUSED_COPIES: usize = 100;
 
 pub(super) fn find_node(state: &State, id: NodeId) -> Result<&Arc<Node>, Rejection> {
     state.node(id).ok_or_else(|| Rejection::missing("node", id))
@@ -51,6 +54,7 @@ pub(crate) fn register(description: &NodeDescription) -> Handler<'_> {
             volumes: NodeVolumes::default(),
             encrypts_outside_site: true,
             drain: None,
+            refused_copies: Vec::new(),
         };
         let id = node.id;
         let mut events = vec![Event::NodeRegistered { node }];
@@ -175,6 +179,34 @@ fn check_no_local_objects(state: &State, node: &Node) -> Result<(), Rejection> {
             node.name
         ))),
     }
+}
+
+/// Records a refused copy of a node's machine, or its new address.
+pub(crate) fn refuse_copy(id: NodeId, copy: &RefusedCopy) -> Handler<'_> {
+    Rules::for_controllers(Level::REFUSED_COPIES).with_effects(move |state| {
+        let mut copies = find_node(state, id)?.refused_copies.clone();
+        if copies.contains(copy) {
+            return Ok(Vec::new());
+        }
+        copies.retain(|known| known.process != copy.process);
+        copies.push(copy.clone());
+        if copies.len() > MAX_REFUSED_COPIES {
+            copies.remove(0);
+        }
+        Ok(vec![Event::NodeCopiesSet { node: id, copies }])
+    })
+}
+
+/// Forgets the refused copies of a node's machine. One that still runs is refused again if the node's agent
+/// responds, and otherwise becomes the node.
+pub(crate) fn forget_copies(id: NodeId) -> Handler<'static> {
+    let audit = move |state: &State| AuditEntry::new("node.forget-copies", state.node_name(id));
+    Rules::for_admins(Level::REFUSED_COPIES, audit).with_effects(move |state| {
+        if find_node(state, id)?.refused_copies.is_empty() {
+            return Ok(Vec::new());
+        }
+        Ok(vec![Event::NodeCopiesSet { node: id, copies: Vec::new() }])
+    })
 }
 
 fn audit_availability(state: &State, id: NodeId, availability: Availability) -> AuditEntry {

@@ -489,6 +489,12 @@ impl Level {
     pub const COMPLETE_POINTS: Level = Level::TENTH;
 }
 
+/// Features of level 10 for copied machines.
+impl Level {
+    /// A node records the copies of its machine that were refused.
+    pub const REFUSED_COPIES: Level = Level::TENTH;
+}
+
 /// Features of level 10 for the identity of data.
 impl Level {
     /// A volume has an id, and the data of a path is that path on one node.

@@ -37,6 +37,19 @@ pub struct Node {
     /// level 9.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub drain: Option<Arc<Drain>>,
+    /// Other machines with this node's identity, the oldest first. They get no session until an admin lets
+    /// the cluster forget them. (Since feature level 10.)
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub refused_copies: Vec<RefusedCopy>,
+}
+
+/// Machine that asked for the session of a node while the node's agent responded on another machine.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RefusedCopy {
+    /// Id of its agent's process. A refused agent keeps it across restarts.
+    pub process: String,
+    /// Its last address.
+    pub address: String,
 }
 
 /// Node that was removed from the cluster. The record tells it apart from a node that is unknown because it
@@ -52,6 +65,17 @@ pub struct RemovedNode {
 }
 
 impl Node {
+    /// Returns whether an agent is a copy that was refused before: by the id of its process, or by its
+    /// address, unless that is also the node's own.
+    #[must_use]
+    pub fn has_refused(&self, agent: &RefusedCopy) -> bool {
+        let is_elsewhere = agent.address != self.description.address;
+        let has_id = !agent.process.is_empty();
+        self.refused_copies.iter().any(|copy| {
+            (has_id && copy.process == agent.process) || (is_elsewhere && copy.address == agent.address)
+        })
+    }
+
     /// Returns whether the agent has had no session since the node joined, and the node was not declared
     /// down.
     #[must_use]

@@ -108,6 +108,7 @@ impl Event {
             Event::NodeRegistered { .. }
             | Event::NodeRemoved { .. }
             | Event::NodeRenamed { .. }
+            | Event::NodeCopiesSet { .. }
             | Event::NodeDescribed { .. }
             | Event::NodeStateChanged { .. }
             | Event::AvailabilityChanged { .. }

@@ -74,6 +74,11 @@ impl Domain for Nodes {
                 state.node_names.remove(before.as_str());
                 state.node_names.insert(name.as_str().into(), *id);
             }
+            Event::NodeCopiesSet { node: id, copies } => {
+                if let Some(node) = get_mut(&mut state.nodes, id) {
+                    node.refused_copies.clone_from(copies);
+                }
+            }
             Event::NodeDescribed { node: id, description } => {
                 let Some(node) = get_mut(&mut state.nodes, id) else { return };
                 let before = std::mem::replace(&mut node.description, description.clone());
@@ -115,6 +120,10 @@ impl Domain for Nodes {
             Event::NodeRenamed { node: id, name } => {
                 Content::new("node", name, "renamed", &format!("was {}", find_node_name(*id)))
             }
+            Event::NodeCopiesSet { node: id, copies } => match copies.last() {
+                Some(copy) => Content::new("node", find_node_name(*id), "copy refused", &copy.address),
+                None => Content::new("node", find_node_name(*id), "copies forgotten", ""),
+            },
             Event::NodeStateChanged { node: id, state: node_state, message } => {
                 Content::new("node", find_node_name(*id), &node_state.to_string(), message)
             }

@@ -21,7 +21,8 @@ use crate::{
 use std::collections::BTreeMap;
 use wharf_cluster::trust::TRUST_LABEL;
 use wharf_proto::v1::{
-    DeclareNodesDownRequest, Kind, PlanRebalanceRequest, ReplaceNodeRequest, SetNodeLabelsRequest,
+    DeclareNodesDownRequest, ForgetNodeCopiesRequest, Kind, PlanRebalanceRequest, ReplaceNodeRequest,
+    SetNodeLabelsRequest,
 };
 
 /// Returns how running tasks get to a node that is active again.
@@ -89,6 +90,15 @@ pub(crate) async fn run(client: &Client, command: NodeCommand, limit: WaitLimit)
             };
             client.write(request, async |mut api, request| api.replace_node(request).await).await?;
             print_line(&format!("node {new_node} has replaced {node}, and has its name"))
+        }
+        NodeCommand::ForgetCopies { node, yes } => {
+            let question = format!(
+                "A copy that still runs can then become node {node}, with its older data. Forget the copies?"
+            );
+            confirm(&question, yes).await?;
+            let request = ForgetNodeCopiesRequest { request_id: request_id(), node: node.clone() };
+            client.write(request, async |mut api, request| api.forget_node_copies(request).await).await?;
+            print_line(&format!("the copies of node {node} are forgotten"))
         }
         NodeCommand::Rm { node, force, yes } => {
             let accepted_losses = losses::report_node(client, &node).await?;

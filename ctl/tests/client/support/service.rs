@@ -479,6 +479,13 @@ impl ControlApi for FakeControl {
         self.0.write("replace node", &request.into_inner().request_id).await
     }
 
+    async fn forget_node_copies(
+        &self,
+        request: Request<v1::ForgetNodeCopiesRequest>,
+    ) -> Reply<WriteResponse> {
+        self.0.write("forget node copies", &request.into_inner().request_id).await
+    }
+
     async fn declare_nodes_down(&self, request: Request<DeclareNodesDownRequest>) -> Reply<WriteResponse> {
         self.0.write("declare nodes down", &request.into_inner().request_id).await
     }

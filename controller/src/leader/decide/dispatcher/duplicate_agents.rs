@@ -1,5 +1,6 @@
 //! Detection of two agents with the identity of one node, for example after a machine's disk was copied. The
 //! first agent keeps its session, the second one is refused, and the node's status shows it.
+//! If it runs on another machine, the state records it as a copy, which stays out until an admin decides.
 //!
 //! A new session usually comes from the same agent, which has lost its connection or was restarted. It then
 //! replaces the old session. To tell the cases apart, agents send an id of their process. The same process
@@ -15,9 +16,10 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use wharf_cluster::{
+    command::Command,
     ids::NodeId,
     level::Level,
-    model::{NodeDescription, NodeState},
+    model::{Node, NodeDescription, NodeState, RefusedCopy},
     state::State,
 };
 
@@ -29,6 +31,22 @@ const MESSAGE_DELAY: Duration = Duration::from_secs(1);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time after which the node's status no longer mentions a refused agent that has not tried again.
 const MESSAGE_LIFETIME: Duration = Duration::from_secs(180);
+/// Largest number of characters of a process id that the state keeps.
+const MAX_PROCESS_ID_LENGTH: usize = 64;
+
+/// Returns the record that an agent gets if it is a copy.
+pub(super) fn describe_copy(process_id: &str, description: &NodeDescription) -> RefusedCopy {
+    let process = process_id.chars().take(MAX_PROCESS_ID_LENGTH).collect();
+    RefusedCopy { process, address: description.address.clone() }
+}
+
+/// Returns whether an agent runs on another machine than that of its node. A restarted agent may be refused
+/// while its previous process ends, and must not count as a copy.
+pub(super) fn is_other_machine(node: &Node, description: &NodeDescription) -> bool {
+    let own = &node.description;
+    let knows_boots = !own.boot_id.is_empty() && !description.boot_id.is_empty();
+    own.address != description.address || (knows_boots && own.boot_id != description.boot_id)
+}
 
 /// Decision about an agent that starts a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,6 +89,8 @@ struct Refused {
 pub(super) struct DuplicateAgents {
     waiting: BTreeMap<NodeId, Waiting>,
     refused: BTreeMap<NodeId, Refused>,
+    /// Refused copies that wait to be proposed.
+    unrecorded: Vec<(NodeId, RefusedCopy)>,
 }
 
 impl DuplicateAgents {
@@ -153,6 +173,28 @@ impl DuplicateAgents {
             tracing::warn!(%node, reason = message, "two agents have the same identity");
         }
         self.refused.insert(node, Refused { process_id, at: now, message });
+    }
+
+    /// Lets the state record a refused copy, unless it has this record.
+    pub(super) fn record_copy(&mut self, node: &Node, copy: RefusedCopy) {
+        if !node.refused_copies.contains(&copy) {
+            self.unrecorded.push((node.id, copy));
+        }
+    }
+
+    /// Returns the commands that record refused copies.
+    pub(super) fn take_records(&mut self) -> Vec<Command> {
+        self.unrecorded.drain(..).map(|(node, copy)| Command::RefuseNodeCopy { node, copy }).collect()
+    }
+
+    /// Forgets the last refused agent of a node, and clears the message about it.
+    pub(super) fn forget_refusal(&mut self, node: NodeId) {
+        self.waiting.remove(&node);
+        self.unrecorded.retain(|(copied, _)| *copied != node);
+        if let Some(refused) = self.refused.get_mut(&node) {
+            refused.process_id.clear();
+            refused.message.clear();
+        }
     }
 
     /// Removes a node that is no longer in the cluster.

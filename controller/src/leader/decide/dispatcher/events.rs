@@ -48,6 +48,9 @@ impl DispatcherState {
                 self.set_node_count(self.node_count.saturating_sub(1));
                 self.mark_reboot_plans_changed(state);
             }
+            Event::NodeCopiesSet { node, copies } if copies.is_empty() => {
+                self.duplicate_agents.forget_refusal(*node);
+            }
             // The node was declared down or unknown. If its agent still responds, it becomes ready again.
             Event::NodeStateChanged { node, state: to, .. } if *to != NodeState::Ready => {
                 self.observe_node_state(*node, *to);
@@ -185,6 +188,7 @@ impl DispatcherState {
             | Event::ConsoleSessionOpened { .. }
             | Event::ConsoleSessionEnded { .. }
             | Event::NodeRenamed { .. }
+            | Event::NodeCopiesSet { .. }
             | Event::FileStored { .. }
             | Event::FilePruned { .. }
             | Event::FileRemoved { .. }

@@ -1,6 +1,6 @@
 //! Keeps from the agents what the cluster's feature level does not have.
 
-use wharf_cluster::level::Level;
+use wharf_cluster::{command::Command, level::Level};
 use wharf_proto::v1::{AssignmentDifference, AssignmentFull, controller_message::Message};
 
 /// Gives the messages of a session the form that they have at `level`.
@@ -23,4 +23,9 @@ pub(super) fn lower_messages(messages: &mut Vec<Message>, level: Level) {
             _ => {}
         }
     }
+}
+
+/// Returns the commands that record refused copies of machines, or none if `level` has no such records.
+pub(super) fn lower_copy_records(commands: Vec<Command>, level: Level) -> Vec<Command> {
+    if level < Level::REFUSED_COPIES { Vec::new() } else { commands }
 }

@@ -8,7 +8,7 @@ use thiserror::Error;
 
 use super::{
     DispatcherState, EndReason, Session, SessionKey,
-    duplicate_agents::{CurrentSession, Decision},
+    duplicate_agents::{CurrentSession, Decision, describe_copy, is_other_machine},
     network_updates::AcceptedFormats,
 };
 use wharf_cluster::{
@@ -46,10 +46,11 @@ pub enum SessionRefusal {
     /// responds. Try again in a moment.
     #[error("it is not clear yet whether this node's previous session is still active")]
     Undecided,
-    /// The node has another agent, which responds.
+    /// The node has another agent, which responds, or did so at an earlier attempt of this one.
     #[error(
-        "another agent with the identity of node {0} is connected, so this machine's data directory is a copy: \
-         reset it (wharf-agent reset --yes) and let this machine join again with a token"
+        "another agent has the identity of node {0}, so this machine's data directory is a copy: reset it \
+         (wharf-agent reset --yes) and let this machine join again with a token; if this machine is to be \
+         the node, stop the other one, and follow the problem node-copied"
     )]
     Duplicate(String),
     /// The machine no longer has the address at which other nodes reach it. Without a session the node is
@@ -143,6 +144,13 @@ impl DispatcherState {
         let description: NodeDescription = hello.description.ok_or_else(no_description)?.try_into()?;
         let Some(known) = state.node(node) else { return Err(SessionRefusal::Removed(node)) };
         let current = self.sessions.get(&node);
+        // A copy has old data, so it stays out while the node's own agent is away, too.
+        let copy = describe_copy(&hello.process, &description);
+        if known.has_refused(&copy) {
+            self.duplicate_agents.record_copy(known, copy);
+            self.duplicate_agents.record_refusal(node, hello.process, &description, now);
+            return Err(SessionRefusal::Duplicate(known.name.clone()));
+        }
         // Other nodes cannot reach a machine that has lost its address. The only node of a cluster needs
         // none.
         if description.address_lost && state.nodes().nth(1).is_some() {
@@ -179,6 +187,9 @@ impl DispatcherState {
                 return Err(SessionRefusal::Undecided);
             }
             Decision::Refuse => {
+                if current.is_some() && is_other_machine(known, &description) {
+                    self.duplicate_agents.record_copy(known, copy);
+                }
                 self.duplicate_agents.record_refusal(node, hello.process, &description, now);
                 return Err(SessionRefusal::Duplicate(known.name.clone()));
             }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::{
     DispatcherState, EndReason,
     failure_detector::{DetectionInput, SilentNodes},
+    legacy::lower_copy_records,
 };
 use wharf_cluster::{
     command::Command,
@@ -32,6 +33,7 @@ impl DispatcherState {
         let mut commands =
             self.node_updates.take_commands(state, now, &mut self.returning_nodes, ready_again);
         // Nodes whose identity two agents use, for example after a machine's disk was copied.
+        commands.extend(lower_copy_records(self.duplicate_agents.take_records(), state.level()));
         let duplicates = self.duplicate_agents.status_changes(state, now);
         if !duplicates.is_empty() {
             commands.push(Command::SetNodeStates { nodes: duplicates });

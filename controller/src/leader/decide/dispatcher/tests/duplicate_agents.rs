@@ -114,3 +114,55 @@ fn a_second_agent_is_refused_while_the_first_restarts() {
     assert!(cluster.has_state(node, NodeState::Down));
     open_when_decided(&mut cluster, node, "b", &[other]).unwrap();
 }
+
+/// Opens a session from an address, while the nodes in `responding` send heartbeats.
+fn open_from(
+    cluster: &mut TestCluster,
+    node: NodeId,
+    (process, address): (&str, &str),
+    responding: &[NodeId],
+) -> Result<SessionKey, SessionRefusal> {
+    loop {
+        let description = v1::NodeDescription { address: address.to_owned(), ..cluster.describe(node) };
+        let hello = Hello { description: Some(description), ..cluster.hello(node, process) };
+        let result = cluster.open_session_with(node, hello);
+        cluster.advance(Duration::from_millis(250), responding);
+        if result != Err(SessionRefusal::Undecided) {
+            return result;
+        }
+    }
+}
+
+#[test]
+fn a_refused_copy_stays_out_until_it_is_forgotten() {
+    let (mut cluster, node, other) = start_cluster();
+    cluster.execute(Command::RaiseLevel { to: Level::NEWEST });
+    let refusal = Err(SessionRefusal::Duplicate("n0".to_owned()));
+    assert_eq!(open_from(&mut cluster, node, ("copy", "10.0.0.9"), &[node, other]), refusal);
+
+    cluster.replace_leader(2);
+    cluster.advance(seconds(300), &[other]);
+    assert!(cluster.has_state(node, NodeState::Down));
+    // The copy as it was, with a new process, and at a new address.
+    for copy in [("copy", "10.0.0.9"), ("restarted", "10.0.0.9"), ("copy", "10.0.0.8")] {
+        assert_eq!(open_from(&mut cluster, node, copy, &[other]), refusal, "{copy:?}");
+    }
+    open_from(&mut cluster, node, ("original", "10.0.0.2"), &[other]).expect("it only has a new address");
+
+    cluster.dispatcher.close_session(cluster.key(node));
+    cluster.execute(Command::ForgetNodeCopies { node });
+    open_from(&mut cluster, node, ("copy", "10.0.0.8"), &[other]).unwrap();
+    cluster.advance(seconds(10), &[node, other]);
+    assert!(cluster.has_state(node, NodeState::Ready));
+    assert_eq!(message(&cluster, node), "");
+}
+
+#[test]
+fn a_second_process_on_the_same_machine_is_no_copy() {
+    let (mut cluster, node, other) = start_cluster();
+    cluster.execute(Command::RaiseLevel { to: Level::NEWEST });
+    open_when_decided(&mut cluster, node, "b", &[node, other]).unwrap_err();
+    cluster.dispatcher.close_session(cluster.key(node));
+    cluster.advance(seconds(6), &[other]);
+    open_when_decided(&mut cluster, node, "b", &[other]).unwrap();
+}
