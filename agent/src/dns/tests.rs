@@ -115,6 +115,7 @@ fn dns_data(clients: &[(IpAddr, &[u32])]) -> DnsData {
         taken_ports: [].into(),
         relay_partners: [].into(),
         path_faults: [].into(),
+        isolation: None,
         networks: cluster_networks.into(),
         services: (1..).map(ServiceId).zip(services).collect(),
         tasks: (1..).map(TaskId).zip(tasks).collect(),

@@ -12,7 +12,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 use wharf_cluster::ids::{NodeId, ServiceId, TaskId};
-use wharf_cluster::model::{AllowedSources, INGRESS_NETWORK, Protocol, Subnet};
+use wharf_cluster::model::{AddressRange, AllowedSources, INGRESS_NETWORK, Protocol, Subnet};
 use wharf_cluster::peer_paths::PeerPath;
 use wharf_proto::v1;
 use wharf_routes::control::CanaryShare;
@@ -58,6 +58,9 @@ pub struct ClusterView {
     /// Faults of the paths to other nodes. The agent finds these itself.
     #[serde(default, with = "pairs")]
     pub path_faults: BTreeMap<Path, PathFault>,
+    /// Set if the containers must open no connections out of the cluster, except to these addresses.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub isolation: Option<Vec<AddressRange>>,
 }
 
 /// Network that this node has a subnet of.
@@ -297,6 +300,9 @@ impl ClusterView {
             // Keep the faults, because the agent has found them itself and no update contains them.
             *self =
                 ClusterView { path_faults: std::mem::take(&mut self.path_faults), ..ClusterView::default() };
+            self.isolation = update
+                .isolation
+                .map(|isolation| isolation.allowed.iter().filter_map(|range| range.parse().ok()).collect());
         }
         if let Some(partners) = update.relay_partners {
             self.relay_partners = partners.nodes.iter().filter_map(read_relay_partner).collect();

@@ -15,6 +15,7 @@ fn task(spec: ContainerSpec) -> TaskAssignment {
         namespace_owners: BTreeMap::new(),
         skips_pre_start: false,
         is_cluster_silent: false,
+        would_escape_isolation: false,
         own_addresses: BTreeMap::new(),
         devices: Vec::new(),
         blocks_metadata: false,

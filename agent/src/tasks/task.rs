@@ -89,6 +89,9 @@ pub struct TaskAssignment {
     pub devices: Vec<String>,
     /// Set while the cluster is silent, because it was restored from a backup. May change.
     pub is_cluster_silent: bool,
+    /// Set while the node's containers must reach nothing outside, and this one's network has no such filter.
+    /// May change.
+    pub would_escape_isolation: bool,
     /// Fixed addresses that the container gets itself, by the names of their networks. Applies from its next
     /// attachment.
     pub own_addresses: BTreeMap<String, Ipv4Addr>,
@@ -290,6 +293,7 @@ impl TryFrom<v1::AssignedTask> for TaskAssignment {
             namespace_owners: namespace_owners.collect::<Result<_>>()?,
             devices: message.devices,
             is_cluster_silent: message.is_cluster_silent,
+            would_escape_isolation: message.would_escape_isolation,
             own_addresses: (message.own_addresses.into_iter())
                 .filter_map(|(network, address)| Some((network, address.parse().ok()?)))
                 .collect(),

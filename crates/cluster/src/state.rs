@@ -108,7 +108,7 @@ pub use remedies::{Advice, RejectionKind};
 pub use requests::{Outcome, Reply};
 pub use return_scope::ReturnScope;
 pub use route_labels::{list_declaring_services, read_declarations, select_route_labels};
-pub use silent_cluster::{ACTIVATE_COMMAND, describe_shared_writer};
+pub use silent_cluster::{ACTIVATE_COMMAND, OUTSIDE_LABEL, describe_shared_writer, parse_outside_label};
 pub use slot_claims::SlotClaim;
 pub use snapshot::SnapshotItem;
 pub use volumes::deleted::KeepObstacle;

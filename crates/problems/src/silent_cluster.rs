@@ -14,7 +14,8 @@ use crate::{
 pub fn describe_silent_cluster() -> Problem {
     let title = "The restored cluster is silent".to_owned();
     let reason = "Its original may still run. Services run, but notifications, scheduled jobs, backups, Git sources, \
-                  image updates, DNS records, ACME, CSI calls and the floating address wait";
+                  image updates, DNS records, ACME, CSI calls and the floating address wait. Containers on \
+                  new nodes reach nothing outside, unless the node's label wharf.outside allows it";
     let remedies =
         vec![advise_constant("If the original is gone for good, and this is no drill:", ACTIVATE_COMMAND)];
     create_problem(Kind::ClusterSilent, CLUSTER, Severity::Warning, title, reason, remedies)

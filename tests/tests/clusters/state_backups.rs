@@ -4,6 +4,8 @@
 use serde_json::Value;
 use std::{
     fs,
+    io::{BufRead, BufReader, Write},
+    net::TcpListener,
     path::Path,
     process::{Command, Output},
 };
@@ -73,6 +75,25 @@ fn destroy_machines(cluster: &mut Cluster) {
     fs::remove_file(cluster.path("token")).expect("delete the secret");
 }
 
+/// Starts a web server on the client's host, which is no part of the cluster. Returns its address.
+fn serve_outside(cluster: &Cluster) -> String {
+    let host = cluster.client_host();
+    let bound = host.spawn(async { TcpListener::bind("0.0.0.0:8099") }).join().expect("no panic");
+    let listener = bound.expect("the port is free");
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().map_while(Result::ok) {
+            // The request ends with an empty line.
+            BufReader::new(&stream)
+                .lines()
+                .map_while(Result::ok)
+                .take_while(|line| !line.is_empty())
+                .for_each(drop);
+            let _ = stream.write_all(b"HTTP/1.0 200 OK\r\n\r\nsent");
+        }
+    });
+    format!("{}:8099", host.address)
+}
+
 /// Takes the steps by hand. `tools/scripts/machine-restore.sh` tests the command that takes all of them.
 #[test]
 fn the_repository_and_its_password_bring_the_cluster_back_on_new_machines() {
@@ -110,7 +131,16 @@ fn the_repository_and_its_password_bring_the_cluster_back_on_new_machines() {
     cluster.run_line("volume restore shop_data --backup latest --node a1 --yes");
     cluster.expect_refusal("volume backup shop_data", "--original-is-gone");
     cluster.expect_refusal("backup --now", "--original-is-gone");
+    let outside = serve_outside(&cluster);
+    let call = || cluster.fetch_from_task("shop/db", &outside);
+    assert_eq!(call(), None, "a drill reaches the outside");
+    cluster.expect_refusal("node label a1 wharf.outside=mail.test", "is not an address");
+    cluster.run_line(&format!("node label a1 wharf.outside={}", cluster.client_host().address));
+    wait_until("the allowed address answers", 60, call, Option::is_some);
+    cluster.run_line("node label a1 wharf.outside-");
+    wait_until("the address is closed again", 60, call, Option::is_none);
     cluster.run_line("restore --original-is-gone --yes");
+    wait_until("the isolation ends", 60, call, Option::is_some);
     cluster.run_line("volume backup shop_data");
     cluster.run_line("backup --now");
 

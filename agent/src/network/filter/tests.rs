@@ -91,6 +91,22 @@ fn single_changes_give_the_same_rules_as_the_whole_script() {
 }
 
 #[test]
+fn the_kernel_takes_each_change_of_the_isolation() {
+    run_in_own_network(async {
+        let (filter, _) = open_filter().await;
+        let mut inputs = create_rules().inputs().clone();
+        for allowed in [None, Some("10.0.0.1 10.0.0.2 fd00::/8"), Some("0.0.0.0/0"), Some(""), None] {
+            inputs.view.isolation =
+                allowed.map(|text| text.split_whitespace().map(|range| range.parse().unwrap()).collect());
+            filter.apply(|| inputs.clone()).await.unwrap();
+            assert_eq!(filter.find_differences().await.unwrap(), [""; 0], "{allowed:?}");
+            let isolated = run_nft("list set inet wharf0 isolated_subnets\n").await.unwrap();
+            assert_eq!(isolated.contains("10.201.0.0/20"), allowed.is_some(), "{isolated}");
+        }
+    });
+}
+
+#[test]
 fn the_tasks_of_a_large_service_get_equal_shares_while_their_number_changes() {
     run_in_own_network(async {
         // All tasks are addresses of this namespace.

@@ -138,7 +138,10 @@ impl Inputs {
         let view = &self.view;
         let mut needs = Needs { inputs: self, list: Vec::new() };
         match owner {
-            Owner::Networks => needs.add_networks(),
+            Owner::Networks => {
+                needs.add_networks();
+                needs.add_isolation();
+            }
             Owner::Limits => return super::limits::list_needs(self),
             Owner::Redirects => return self.redirects.iter().map(Redirect::create_need).collect(),
             Owner::Peer(vni, node) => {
@@ -260,6 +263,28 @@ impl Needs<'_> {
                     self.add_element("internal_subnets", ipv6, &[range], Value::Member);
                 }
             }
+        }
+    }
+
+    /// Keeps all containers from connecting to the outside, except to the allowed addresses, if the view asks
+    /// for that.
+    fn add_isolation(&mut self) {
+        let Inputs { subnet, view, .. } = self.inputs;
+        let Some(allowed) = &view.isolation else { return };
+        for subnet in view.networks.values().map(|network| network.subnet).chain([*subnet]) {
+            for address in both_addresses(subnet.network_address()) {
+                let range = Field::Range(Cidr::of_subnet(subnet, address));
+                self.add_element("isolated_subnets", address.is_ipv6(), &[range], Value::Member);
+            }
+        }
+        for range in allowed {
+            let range = Cidr { address: range.first(), prefix_length: range.prefix_length() };
+            self.add_element(
+                "allowed_outside",
+                range.address.is_ipv6(),
+                &[Field::Range(range)],
+                Value::Member,
+            );
         }
     }
 

@@ -54,6 +54,8 @@ pub(super) fn render_table(bridge: &BridgeConfig) -> String {
 /// * `connected_subnets`: pairs of subnets; containers in the first one may connect to those in the second
 ///   one
 /// * `internal_subnets`: subnets whose containers cannot connect to the outside
+/// * `isolated_subnets`, `allowed_outside`: in the drill of a restore, the subnets of all containers, and the
+///   only addresses outside of the cluster to which they can connect
 /// * `no_metadata`: addresses of containers that must not reach the metadata service of the machine's cloud
 /// * `held_ingress`, `held_targets`: addresses of the containers whose clients are not admitted yet, in the
 ///   ingress network and in the others
@@ -86,6 +88,10 @@ fn render_sets() -> String {
   set internal_subnets {{ type ipv4_addr; flags interval; }}
   set connected_subnets6 {{ type ipv6_addr . ipv6_addr; flags interval; }}
   set internal_subnets6 {{ type ipv6_addr; flags interval; }}
+  set isolated_subnets {{ type ipv4_addr; flags interval; }}
+  set isolated_subnets6 {{ type ipv6_addr; flags interval; }}
+  set allowed_outside {{ type ipv4_addr; flags interval; }}
+  set allowed_outside6 {{ type ipv6_addr; flags interval; }}
   set no_metadata {{ type ipv4_addr; }}
   set no_metadata6 {{ type ipv6_addr; }}
   set held_ingress {{ type ipv4_addr; }}
@@ -247,6 +253,8 @@ fn render_isolation_chains(bridge: &BridgeConfig) -> String {
     ip daddr @container_subnets drop
     ip6 daddr {IPV6_NETWORK} drop
     {drop_metadata}
+    ip saddr @isolated_subnets ip daddr != @allowed_outside drop
+    ip6 saddr @isolated_subnets6 ip6 daddr != @allowed_outside6 drop
     ip saddr @internal_subnets drop
     ip6 saddr @internal_subnets6 drop
     udp dport {{ {VXLAN_PORT}, {WIREGUARD_PORT} }} drop

@@ -41,11 +41,13 @@ impl ViewChange {
             taken_ports,
             relay_partners,
             path_faults,
+            isolation,
         } = new;
         if !old.networks.keys().eq(networks.keys())
             || old.cni_networks != *cni_networks
             || old.taken_ports != *taken_ports
             || old.relay_partners != *relay_partners
+            || old.isolation != *isolation
         {
             return None;
         }

@@ -97,6 +97,9 @@ impl Runner {
         if image.is_ok() && !Box::pin(self.wait_for_activation(task, spec)).await {
             return;
         }
+        if image.is_ok() && !Box::pin(self.wait_for_end_of_isolation(task)).await {
+            return;
+        }
         // This comes before anything that creates a missing directory.
         if image.is_ok() && Box::pin(self.wait_for_data()).await == DataWait::GivenUp {
             return;

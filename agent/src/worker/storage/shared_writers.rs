@@ -3,11 +3,13 @@
 //!
 //! The controllers place no such task if its volume is known to be shared. But only the node sees that a bind
 //! mount, or a volume with `o: bind`, leads to a file server.
+//!
+//! A task whose network would let it reach the outside from an isolated node waits in the same way.
 
 use std::path::{Path, PathBuf};
 
 use wharf_cluster::model::{ContainerSpec, TaskState};
-use wharf_cluster::state::describe_shared_writer;
+use wharf_cluster::state::{OUTSIDE_LABEL, describe_shared_writer};
 use wharf_files::mount_table::{MountEntry, read_mounts};
 use wharf_units::text::escape_value;
 
@@ -66,6 +68,29 @@ impl Runner {
         };
         tokio::select! {
             ended = waiting => ended.is_some(),
+            () = Self::wait_until_stopping(&mut stopping) => false,
+        }
+    }
+
+    /// Waits until a task that the node cannot isolate may reach the outside. Returns false if the task has
+    /// to stop meanwhile.
+    pub(in crate::worker) async fn wait_for_end_of_isolation(&mut self, task: &TaskAssignment) -> bool {
+        if !task.would_escape_isolation || self.is_restarting {
+            return true;
+        }
+        let text = format!(
+            "waiting: containers of this restored cluster must reach nothing outside, which the host's \
+             network and CNI networks cannot ensure; to allow it, give the node the label {OUTSIDE_LABEL}=all"
+        );
+        self.set_status(Status::new(TaskState::Preparing, text));
+        let mut stopping = self.assignment.clone();
+        let mut assignment = self.assignment.clone();
+        let is_allowed = |assignment: &Assignment| {
+            assignment.task.as_ref().is_some_and(|task| !task.would_escape_isolation)
+        };
+        let waiting = async { assignment.wait_for(is_allowed).await.is_ok() };
+        tokio::select! {
+            has_ended = waiting => has_ended,
             () = Self::wait_until_stopping(&mut stopping) => false,
         }
     }

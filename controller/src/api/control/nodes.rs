@@ -12,7 +12,11 @@ use crate::{
     leader::offload::run_preview,
 };
 use wharf_cluster::{
-    command::Command, ids::NodeId, model::Availability, preview::preview_drain, state::State,
+    command::Command,
+    ids::NodeId,
+    model::Availability,
+    preview::preview_drain,
+    state::{OUTSIDE_LABEL, State, parse_outside_label},
     trust::TRUST_LABEL,
 };
 use wharf_proto::{
@@ -84,6 +88,9 @@ fn check_labels(set: &BTreeMap<String, String>, remove: &[String]) -> Result<(),
     // Any value other than `true` makes the node untrusted, so a typing error is rejected.
     if set.get(TRUST_LABEL).is_some_and(|value| !matches!(value.as_str(), "true" | "false")) {
         return Err(Status::invalid_argument(format!("set: {TRUST_LABEL} must be true or false")));
+    }
+    if let Some(Err(reason)) = set.get(OUTSIDE_LABEL).map(|value| parse_outside_label(value)) {
+        return Err(Status::invalid_argument(format!("set: {OUTSIDE_LABEL}: {reason}; or write all")));
     }
     for (key, value) in set {
         if key.is_empty() || key.len() > MAX_LABEL_BYTES || value.len() > MAX_LABEL_BYTES {

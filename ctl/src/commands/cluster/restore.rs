@@ -93,7 +93,8 @@ pub(crate) async fn restore(client: &Client, args: Restore, timeout: Option<Dura
     }
     print_line(&format!(
         "the cluster is silent: services run, but notifications, scheduled jobs, backups and all else that acts on \
-         the outside world wait\nif the original is gone for good, and this is no drill, run: {ACTIVATE_COMMAND}"
+         the outside world wait, and containers on new nodes reach nothing outside\nif the original is gone \
+         for good, and this is no drill, run: {ACTIVATE_COMMAND}"
     ))
 }
 

@@ -56,6 +56,7 @@ struct SentTask {
     allowed_sources: AllowedSources,
     image_volumes: image_volumes::Summary,
     is_cluster_silent: bool,
+    would_escape_isolation: bool,
     holds_clients: bool,
     data: Option<DataPlan>,
     awaited_services: Vec<AwaitedService>,
@@ -74,6 +75,7 @@ impl SentTask {
             allowed_sources: find_host_limits(state, task).cloned().unwrap_or_default(),
             image_volumes: image_volumes::Summary::of(state, task),
             is_cluster_silent: state.is_silent(),
+            would_escape_isolation: would_escape_isolation(state, task),
             holds_clients: state.service(task.service).is_some_and(|service| state.holds_clients(service)),
             data: create_data_plan(state, task),
             awaited_services: start_order::list_awaited(state, task),
@@ -276,6 +278,7 @@ impl Assignment {
                 && !state.needs_pre_start(service, task.template_version),
             joins_ingress: container.joins_ingress,
             is_cluster_silent: state.is_silent(),
+            would_escape_isolation: would_escape_isolation(state, task),
             own_addresses: (state.list_own_addresses(service, task).into_iter())
                 .map(|(network, address)| (network, address.to_string()))
                 .collect(),
@@ -398,6 +401,12 @@ fn has_changed_node(state: &State, task: &Task) -> bool {
     let earlier = state.slot_tasks(task.service, task.slot).filter(|other| other.id < task.id);
     let previous = earlier.filter(|other| other.node.is_some()).max_by_key(|other| other.id);
     previous.is_some_and(|previous| previous.node != task.node)
+}
+
+/// Returns whether a task has to wait, because its node cannot keep it from reaching the outside.
+fn would_escape_isolation(state: &State, task: &Task) -> bool {
+    let placed = task.node.zip(state.template_of(task));
+    placed.is_some_and(|(node, template)| state.would_escape_isolation(node, &template.container))
 }
 
 /// Returns whether a task may reach the cloud's metadata service, which hands out the machine's credentials.

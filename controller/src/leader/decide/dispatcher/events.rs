@@ -68,8 +68,16 @@ impl DispatcherState {
                     self.mark_tasks_changed(state, service);
                 }
             }
-            // Writers of shared storage wait for this on their nodes.
+            // A label says what the isolated containers of a node may reach.
+            Event::NodeLabelled { node, .. } if state.is_silent() => {
+                self.update_outbox(*node, |outbox| outbox.all_networks = true);
+                for task in Vec::from_iter(self.node_tasks.tasks_of(*node)) {
+                    self.mark_task_changed(*node, task);
+                }
+            }
+            // This ends the isolation of containers. Writers of shared storage wait for it on their nodes.
             Event::ClusterActivated => {
+                self.update_all_outboxes(|outbox| outbox.all_networks = true);
                 state.services().for_each(|service| self.mark_tasks_changed(state, service.id));
             }
             Event::VolumeRemoving { name } => {

@@ -27,8 +27,8 @@ use wharf_cluster::{
 use wharf_proto::convert::encode_allowed_sources;
 use wharf_proto::network_packing::{TaskChanges, TaskRow, pack};
 use wharf_proto::v1::{
-    IngressPort, NetworkNews, NetworkPeer, NetworkSpec, NodeNetwork, PeerChanges, Port, RelayPartners,
-    ServiceEndpoint, ServiceNetwork, VersionPort,
+    IngressPort, NetworkNews, NetworkPeer, NetworkSpec, NodeIsolation, NodeNetwork, PeerChanges, Port,
+    RelayPartners, ServiceEndpoint, ServiceNetwork, VersionPort,
 };
 
 /// Compact forms of updates that an agent understands. Older agents understand neither.
@@ -101,6 +101,10 @@ impl NetworkUpdates {
         update.gone_services = Vec::new();
         tasks.gone = Vec::new();
         update.full = true;
+        update.isolation = context
+            .state
+            .find_isolation(self.node)
+            .map(|allowed| NodeIsolation { allowed: allowed.iter().map(ToString::to_string).collect() });
         self.add_tasks(&mut update, &tasks);
         self.await_confirmation(context.draining.waiting_for(self.node).collect());
         update

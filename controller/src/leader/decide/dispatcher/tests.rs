@@ -7,6 +7,7 @@ mod expected_nodes;
 mod failure_detection;
 mod floating_address;
 mod heartbeats;
+mod isolation;
 mod mass_loss;
 mod monitor_ends;
 mod moves;
