@@ -141,7 +141,7 @@ impl ProjectApi for ProjectService {
         let mut entry = audit::describe("project.read", stack.as_str());
         entry.stack.clone_from(&stack);
         call.record_decision(entry, call.rights().check(Action::Deploy, &stack).map_err(refuse)).await?;
-        let Some(version) = state.project_version(&stack) else {
+        let Some(version) = state.find_last_project(&stack) else {
             return Ok(Response::new(ReadProjectResponse::default()));
         };
         let contents = Contents::new(call.vault.key_for_stored_data(&state)?, &state, &stack);

@@ -23,6 +23,17 @@ impl State {
         self.projects.get(stack).map(|record| record.version.as_str()).filter(|version| !version.is_empty())
     }
 
+    /// Returns the version of the project that a stack has, or that it had at its removal if its data stays.
+    /// That may be the only copy of the keys for the data.
+    #[must_use]
+    pub fn find_last_project(&self, stack: &str) -> Option<&str> {
+        if self.stack(stack).is_some() {
+            return self.project_version(stack);
+        }
+        let version = self.find_continued_stack(stack)?.releases.last()?.earlier_project.as_str();
+        self.project_content(stack, version).map(|_| version)
+    }
+
     /// Returns whether a service behaves as under Docker Compose. Only services that a client of Swarm's API
     /// has created behave as under Swarm. Such a client may also scale or restart a service of a Compose
     /// project, which must not change its behaviour, so the stored project counts first.

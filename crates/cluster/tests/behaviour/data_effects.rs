@@ -582,3 +582,21 @@ fn backups_and_standbys_end_with_their_keys_or_their_declaration() {
     apply(&mut world, declare(Some(VolumeSpec { standby, ..VolumeSpec::default() })));
     assert_eq!(predict_with(&world, declare(Some(VolumeSpec::default())), &[]), ["db standby-ends"]);
 }
+
+#[test]
+fn the_project_of_a_removed_stack_stays_with_its_written_data() {
+    for is_written in [true, false] {
+        let mut world = World::at_newest_level(1);
+        let contents = [(Arc::from("v1"), Arc::default())].into();
+        world.request(Command::StoreProjectContents { stack: "shop".to_owned(), contents }).unwrap();
+        let service = if is_written { create_service("db:1", VOLUME) } else { replicated("db:1", 1) };
+        let spec = create_stack("shop", vec![("db", service)]);
+        apply(&mut world, StackSpec { project: "v1".to_owned(), ..spec });
+        if is_written {
+            write(&mut world, DB);
+        }
+        assert_eq!(world.state.find_last_project("shop"), Some("v1"));
+        take_down(&mut world);
+        assert_eq!(world.state.find_last_project("shop"), is_written.then_some("v1"));
+    }
+}
