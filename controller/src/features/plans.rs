@@ -11,7 +11,8 @@
 //! * `change`: the kinds of changes
 //! * `effects`: what a change does to data, and the refusal of a loss that its files do not show
 //! * `points`: the restore point of a release, and what a return with the data does
-//! * `unmentioned`: services of inactive profiles, files that are left out, and other projects of one name
+//! * `unmentioned`: services of inactive profiles, files and variables that are left out, and other projects
+//!   of one name; `protections`: what a service must not lose with them
 //! * `notes`: notes that need more than the simulation; `image_volumes`, `image_versions`,
 //!   `major_versions`: those that need the image
 //!
@@ -25,6 +26,7 @@ pub(crate) mod legacy_clients;
 mod major_versions;
 mod notes;
 pub mod points;
+mod protections;
 mod requests;
 mod unmentioned;
 

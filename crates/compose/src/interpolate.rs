@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use crate::report::{Pos, Report};
 use crate::tree::{Budget, Node, Scalar, Style, Value};
+use crate::variable_uses::Lookup;
 
 /// Largest depth of nested expressions.
 const MAX_NESTING: usize = 32;
@@ -57,8 +58,9 @@ fn interpolate_scalar(
         let message = format!("$({name}) is not replaced");
         report.warn(pos, message, Some(format!("write ${{{name}}} to insert the value of the variable")));
     }
-    match substitute(&scalar.text, variables, &mut |name| report.warn_unset(pos, name)) {
-        Ok(text) => {
+    match substitute_with_lookups(&scalar.text, variables, &mut |name| report.warn_unset(pos, name)) {
+        Ok((text, lookups)) => {
+            report.variable_uses.add(pos, lookups);
             if !budget.spend_on_copy(&text) {
                 report.error(pos, "the project is too large after replacing variables");
                 report.suppress(pos);
@@ -117,10 +119,26 @@ pub(crate) fn substitute(
     variables: &Variables,
     unset: &mut dyn FnMut(&str),
 ) -> Result<String, InterpolationError> {
+    substitute_with_lookups(text, variables, unset).map(|(text, _)| text)
+}
+
+/// Does what [`substitute`] does, and also returns the variables on which the result depends.
+fn substitute_with_lookups(
+    text: &str,
+    variables: &Variables,
+    unset: &mut dyn FnMut(&str),
+) -> Result<(String, Vec<Lookup>), InterpolationError> {
     let chars: Vec<char> = text.chars().collect();
     let closing_braces = match_braces(&chars);
-    let mut interpolator =
-        Interpolator { chars: &chars, closing_braces, at: 0, variables, unset, first_unset: None };
+    let mut interpolator = Interpolator {
+        chars: &chars,
+        closing_braces,
+        at: 0,
+        variables,
+        unset,
+        first_unset: None,
+        lookups: Vec::new(),
+    };
     let is_used = true;
     let result = interpolator.read_text(TextEnd::Input, is_used, 0)?;
     match interpolator.first_unset {
@@ -132,7 +150,7 @@ pub(crate) fn substitute(
                     .to_owned(),
             hint: Some("write $$ for each dollar sign, or use single quotes in an env file"),
         }),
-        _ => Ok(result),
+        _ => Ok((result, interpolator.lookups)),
     }
 }
 
@@ -198,6 +216,8 @@ struct Interpolator<'a> {
     /// Position of the first variable without braces that has no value. It can be a part of a password hash,
     /// such as `$abc` in `$2y$10$abc`.
     first_unset: Option<usize>,
+    /// Variables on which the result depends.
+    lookups: Vec<Lookup>,
 }
 
 impl Interpolator<'_> {
@@ -314,6 +334,10 @@ impl Interpolator<'_> {
         if !self.skip_character('}') {
             return Err(create_unclosed_error(start));
         }
+        let equals_default = operator == '-' && value.as_ref() == Some(&word);
+        if is_used && !equals_default {
+            self.lookups.extend(Lookup::new(&name, self.variables.get(&name)));
+        }
         match (operator, value) {
             ('-', None) => Ok(word),
             ('-' | '?', Some(value)) => Ok(value),
@@ -332,6 +356,9 @@ impl Interpolator<'_> {
     }
 
     fn value_or_empty(&mut self, name: &str, is_used: bool) -> String {
+        if is_used {
+            self.lookups.extend(Lookup::new(name, self.variables.get(name)));
+        }
         match self.variables.get(name) {
             Some(value) => value.clone(),
             None => {

@@ -31,6 +31,7 @@ mod report;
 pub mod schema;
 mod session;
 mod tree;
+mod variable_uses;
 
 pub use diagnostic::{Diagnostic, Diagnostics, Severity};
 pub use encrypted::EncryptedVariables;
@@ -39,7 +40,9 @@ pub use load::{FileSource, LoadInput, Loaded, load, load_outline};
 pub use model::*;
 pub use orphans::OrphanSettings;
 pub use print::{to_json, to_yaml};
+pub use project_name::normalise_name;
 pub use schema::{find_misspelt, find_similar};
+pub use variable_uses::UsedVariables;
 
 #[cfg(test)]
 mod tests {

@@ -16,6 +16,7 @@ use crate::project_files::{ProjectSettings, load_files};
 use crate::project_name::{NAME_VARIABLE, find_project_name};
 use crate::report::Pos;
 use crate::session::{ComposeDocument, MissingFile, Session};
+use crate::variable_uses::UsedVariables;
 
 /// Path of standard input.
 const STDIN: &str = "-";
@@ -108,6 +109,8 @@ pub struct Loaded {
     pub relative_mounts: BTreeMap<String, bool>,
     /// Settings from the environment and the env files.
     pub orphans: OrphanSettings,
+    /// Variables that the files use.
+    pub variables: UsedVariables,
     /// Diagnostics with [`Severity::Warning`](crate::Severity::Warning).
     pub warnings: Vec<Diagnostic>,
 }
@@ -136,6 +139,7 @@ fn load_in(mut session: Session<'_>, input: &LoadInput) -> Result<Loaded, Diagno
     let failed = session.report.has_errors();
     let relative_mounts = std::mem::take(&mut session.report.relative_mounts);
     let orphans = session.orphans;
+    let variables = std::mem::take(&mut session.report.variable_uses).finish();
     let diagnostics = session.report.finish();
     match project {
         Some(ParsedProject { project, completing_services, has_swarm_keys, inactive_services, profiles })
@@ -149,6 +153,7 @@ fn load_in(mut session: Session<'_>, input: &LoadInput) -> Result<Loaded, Diagno
                 profiles,
                 relative_mounts,
                 orphans,
+                variables,
                 warnings: diagnostics.0,
             })
         }
@@ -187,7 +192,9 @@ fn load_project(session: &mut Session<'_>, input: &LoadInput) -> Option<ParsedPr
     implied_dependencies::resolve_container_names(&mut root);
     implied_dependencies::add_to_services(&mut root);
     let profiles = parse::find_active_profiles(&input.profiles, &variables);
-    Some(parse::parse_project(session, &root, name, &variables, &profiles))
+    let parsed = parse::parse_project(session, &root, name, &variables, &profiles);
+    session.report.variable_uses.forget_inactive(&root, &parsed.inactive_services);
+    Some(parsed)
 }
 
 /// Reports the `COMPOSE_*` variables that are encrypted, because the loader needs their values and has no

@@ -20,6 +20,7 @@ use crate::paths::resolve_host_path;
 use crate::report::{Pos, Report};
 use crate::schema::join_path;
 use crate::tree::{Budget, Entry, Map, MergeTag, Node, Value};
+use crate::variable_uses::Lookup;
 
 pub(crate) use pairs::convert_pairs_to_map;
 
@@ -223,6 +224,9 @@ fn get_nested_value<'a>(map: &'a mut Map, outer: &str, key: &str) -> Option<&'a 
 fn inherit_variables(environment: &mut Node, settings: &FileSettings<'_>, report: &mut Report) {
     let Some(entries) = environment.as_map_mut() else { return };
     for (name, entry) in entries {
+        if entry.value.is_null() {
+            report.variable_uses.add(entry.value.pos, Lookup::new(name, settings.variables.get(name)));
+        }
         if entry.value.is_null()
             && let Some(value) = settings.variables.get(name)
         {

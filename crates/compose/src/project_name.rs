@@ -67,7 +67,8 @@ pub(crate) fn find_project_name(
 
 /// Converts the name in a file, or the name of a directory, to a project name as Docker Compose does: `My
 /// Shop` becomes `myshop`.
-fn normalise_name(name: &str) -> String {
+#[must_use]
+pub fn normalise_name(name: &str) -> String {
     let name: String = name.to_lowercase().chars().filter(|c| is_name_character(*c)).collect();
     name.trim_start_matches(['-', '_']).to_owned()
 }

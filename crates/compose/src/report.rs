@@ -5,6 +5,7 @@ use wharf_units::text::escape_value;
 
 use crate::diagnostic::{Diagnostic, Diagnostics, Severity};
 use crate::hidden_values::HiddenValues;
+use crate::variable_uses::VariableUses;
 
 /// Largest number of errors that are reported, and also of warnings. More messages would hide the important
 /// ones.
@@ -64,6 +65,8 @@ pub(crate) struct Report {
     suppressed: BTreeSet<Pos>,
     /// Values of variables, which no message shows.
     pub(crate) hidden_values: HiddenValues,
+    /// See [`crate::Loaded::variables`].
+    pub(crate) variable_uses: VariableUses,
     /// Set if there were more than [`MAX_FINDINGS`] errors.
     overflowed: bool,
     /// See [`crate::Loaded::relative_mounts`]. Only the step that makes the paths absolute knows how they

@@ -15,6 +15,7 @@ use crate::orphans::OrphanSettings;
 use crate::paths::display_path;
 use crate::report::{Pos, Report};
 use crate::tree::{Budget, MAX_FILE_BYTES, Map, Value, parse_documents};
+use crate::variable_uses::Lookup;
 
 /// Largest total cost of all YAML trees in one load. It limits the memory that a small input can use. A value
 /// costs one unit, and one more for every 32 bytes of text.
@@ -150,6 +151,7 @@ impl<'a> Session<'a> {
         match parsed.and_then(reject_ciphertext) {
             Ok(parsed) => {
                 self.warn_about_unset_variables(&text, &parsed, line_pos);
+                self.record_lookups(&text, &parsed, outer);
                 for warning in &parsed.warnings {
                     self.report.warn_about(
                         line_pos(warning.line),
@@ -199,12 +201,20 @@ impl<'a> Session<'a> {
         parsed.flat_map(EnvFile::into_pairs).chain(outer.clone()).collect()
     }
 
+    /// Records the variables to which the values in the `text` of an env file refer.
+    fn record_lookups(&mut self, text: &str, parsed: &EnvFile, outer: &Variables) {
+        let braced = list_braced_names(text);
+        let own = parsed.variables.iter().map(|variable| (&variable.name, &variable.value));
+        let used = own.chain(outer).filter(|(name, _)| braced.contains(name.as_str()));
+        let set = used.filter_map(|(name, value)| Lookup::new(name, Some(value)));
+        let unset = parsed.unset_variables.iter().map(|(_, name)| Lookup::Unset(name.clone()));
+        self.report.variable_uses.add(Pos::UNKNOWN, set.chain(unset));
+    }
+
     /// Warns about the unset variables in the `text` of an env file. A name without braces is not shown,
     /// because it is often the rest of a generated password.
     fn warn_about_unset_variables(&mut self, text: &str, parsed: &EnvFile, line_pos: impl Fn(usize) -> Pos) {
-        let is_end = |c: char| !c.is_ascii_alphanumeric() && c != '_';
-        let braced: std::collections::BTreeSet<&str> =
-            text.split("${").skip(1).filter_map(|rest| rest.split(is_end).next()).collect();
+        let braced = list_braced_names(text);
         for (line, name) in &parsed.unset_variables {
             if braced.contains(name.as_str()) {
                 self.report.warn_unset(line_pos(*line), name);
@@ -258,6 +268,12 @@ impl<'a> Session<'a> {
             }
         }
     }
+}
+
+/// Returns the names that follow `${` in a text.
+fn list_braced_names(text: &str) -> BTreeSet<&str> {
+    let is_end = |c: char| !c.is_ascii_alphanumeric() && c != '_';
+    text.split("${").skip(1).filter_map(|rest| rest.split(is_end).next()).collect()
 }
 
 /// Returns the lines of an env file as messages quote them: without the values, which may be passwords.

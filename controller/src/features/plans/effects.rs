@@ -8,7 +8,7 @@ use tonic::Status;
 use super::{
     ImageReader,
     image_volumes::read_all,
-    unmentioned::{hides, is_worth_naming},
+    unmentioned::{hides, is_loss, is_worth_naming},
 };
 use crate::{access::Requester, leader::offload::run_decision};
 use wharf_cluster::{
@@ -144,14 +144,15 @@ pub(super) fn add_to_plan(
     plan: &mut PlanStackResponse,
 ) {
     let is_readable = |stack: &str| rights.allows(Action::Read, stack);
+    let effects = select_effects(state, &is_readable, effects);
     let omission = omission.filter(|omission| is_worth_naming(omission, &effects));
     let mut notes = Vec::new();
     if let Some(omission) = &omission {
         notes.push(PlannedNote::danger(NoteKind::Compose, stack, omission.text.clone()));
-        plan.has_unshown_loss |= !omission.removed_services.is_empty();
+        plan.has_unshown_loss |= is_loss(omission);
     }
     let mut cut_off = BTreeSet::new();
-    for effect in select_effects(state, &is_readable, effects) {
+    for effect in effects {
         let service =
             if effect.service.service.is_empty() { stack.to_owned() } else { effect.service.to_string() };
         let text = effect.describe(state, &is_readable);

@@ -1,8 +1,10 @@
-//! What a request does not mention is not therefore deleted. Services of inactive profiles stay. If files of
-//! the last apply are left out, or were those of another project, a person has to accept what is lost.
+//! What a request does not mention is not therefore deleted. Services of inactive profiles stay. If files or
+//! variables of the last apply are left out, or it was that of another project, or the project's directory
+//! has another name, a person has to accept what is lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::protections;
 use crate::features::projects::{LastApply, Origin};
 use wharf_cluster::{
     data_effects::{DataEffect, EffectKind},
@@ -20,8 +22,14 @@ use wharf_units::text::escape_value;
 
 /// Kind of the omission in which another file has replaced the first one.
 const MAIN_FILE: &str = "main-file";
-/// Largest number of services that a text names.
-const MAX_NAMED_SERVICES: usize = 6;
+/// Kind of the omission in which files of the last apply are left out.
+const FILES: &str = "files";
+/// Kind of the omission in which only variables are left out.
+const VARIABLES: &str = "variables";
+/// Kind of the omission in which a new stack is named after a directory, which may have had another name.
+const DIRECTORY: &str = "directory";
+/// Largest number of services, variables or protections that a text names.
+const MAX_NAMED: usize = 6;
 
 /// Adds the existing services of inactive profiles to `spec` as they are, with the objects that they use.
 /// Returns a note for each.
@@ -97,8 +105,8 @@ fn list_volumes<'a>(
 
 /// Returns the sign that `spec` is not all that its stack was made of, if there is one.
 pub(super) fn find_omission(state: &State, spec: &StackSpec, last: &LastApply) -> Option<PlannedOmission> {
-    if last.origin == Origin::Same && last.left_out_files.is_empty() {
-        return None;
+    if last.origin == Origin::Same && last.left_out_files.is_empty() && last.unset_variables.is_empty() {
+        return suspect_renamed_directory(state, spec, last);
     }
     let present = state.list_declared_specs(&spec.name);
     let other_project = match &last.origin {
@@ -106,6 +114,7 @@ pub(super) fn find_omission(state: &State, spec: &StackSpec, last: &LastApply) -
         Origin::Directory(directory) if has_other_services(&present, spec, last) => Some(directory),
         Origin::Directory(_) | Origin::Same => None,
     };
+    let unset = format!("has no value for {}", join_names(&last.unset_variables));
     let (kind, fact, advice) = match other_project {
         Some(place) => (
             "project",
@@ -115,43 +124,94 @@ pub(super) fn find_omission(state: &State, spec: &StackSpec, last: &LastApply) -
             ),
             "to run both, give this one a name of its own, with -p or the key name",
         ),
-        None if last.left_out_files.is_empty() => return None,
-        None => (
-            if last.has_other_main_file { MAIN_FILE } else { "files" },
+        None if !last.left_out_files.is_empty() => (
+            if last.has_other_main_file { MAIN_FILE } else { FILES },
             format!(
                 "this apply leaves out {}, which the last one had",
                 escape_value(&last.left_out_files.join(", "))
             ),
             "if that is a slip, name all files again, with -f or --env-file",
         ),
+        None if last.unset_variables.is_empty() => return suspect_renamed_directory(state, spec, last),
+        None => (
+            VARIABLES,
+            format!("this apply {unset}, unlike the last one"),
+            "if that is a slip, restore .env or set each variable again; to set one to nothing, write NAME=",
+        ),
     };
     let removed = present.keys().filter(|name| !spec.services.contains_key(*name));
     let removed_services = Vec::from_iter(removed.map(|name| ServiceName::new(&spec.name, name).to_string()));
     let removal = match removed_services.len() {
         0 => String::new(),
-        count if count <= MAX_NAMED_SERVICES => format!(", and this removes {}", removed_services.join(", ")),
+        count if count <= MAX_NAMED => format!(", and this removes {}", removed_services.join(", ")),
         count => format!(", and this removes {count} services"),
     };
+    let mut parts = vec![format!("{fact}{removal}")];
+    if kind != VARIABLES && !last.unset_variables.is_empty() {
+        parts.push(format!("it {unset}"));
+    }
+    let mut weakened_services = Vec::new();
+    for (name, lost) in protections::list_lost(state, spec, /* lacks_files */ kind == FILES) {
+        let name = ServiceName::new(&spec.name, &name).to_string();
+        if weakened_services.len() < MAX_NAMED {
+            parts.push(format!("{name} loses {}", join_names(&Vec::from_iter(lost))));
+        }
+        weakened_services.push(name);
+    }
     Some(PlannedOmission {
         kind: kind.to_owned(),
         files: last.left_out_files.clone(),
         removed_services,
-        text: format!("{fact}{removal}; {advice}"),
+        text: format!("{}; {advice}", parts.join("; ")),
+        unset_variables: last.unset_variables.clone(),
+        weakened_services,
     })
 }
 
+/// Returns the first names of a list, and the number of the others.
+fn join_names(names: &[String]) -> String {
+    let (named, others) = names.split_at(names.len().min(MAX_NAMED));
+    let named = escape_value(&named.join(", "));
+    if others.is_empty() { named } else { format!("{named} and {} more", others.len()) }
+}
+
+/// Returns the omission of a new stack whose name nobody has chosen. It counts only with data that a removed
+/// stack has left under another name.
+fn suspect_renamed_directory(state: &State, spec: &StackSpec, last: &LastApply) -> Option<PlannedOmission> {
+    let is_suspect =
+        state.stack(&spec.name).is_none() && spec.name == wharf_compose::normalise_name(&last.directory_name);
+    is_suspect.then(|| PlannedOmission {
+        kind: DIRECTORY.to_owned(),
+        text: "this new stack has the name of its directory, and data of a removed stack fits it; if the \
+               directory was renamed, give the former name with -p or the key name"
+            .to_owned(),
+        ..PlannedOmission::default()
+    })
+}
+
+/// Returns whether an omission needs consent, whatever happens to data.
+pub(super) fn is_loss(omission: &PlannedOmission) -> bool {
+    !omission.removed_services.is_empty()
+        || !omission.unset_variables.is_empty()
+        || !omission.weakened_services.is_empty()
+}
+
 /// Returns whether a plan with these effects begins with an omission. Naming another main file is a choice,
-/// so it only matters if something is lost.
+/// and most directories were never renamed, so these only matter if something is lost.
 pub(super) fn is_worth_naming(omission: &PlannedOmission, effects: &[DataEffect]) -> bool {
-    omission.kind != MAIN_FILE
-        || !omission.removed_services.is_empty()
-        || effects.iter().any(DataEffect::is_loss)
+    match omission.kind.as_str() {
+        MAIN_FILE => is_loss(omission) || effects.iter().any(DataEffect::is_loss),
+        DIRECTORY => effects.iter().any(|effect| hides(omission, effect)),
+        _ => true,
+    }
 }
 
 /// Returns whether an effect is a loss that may come from an omission. What the missing files have declared,
 /// the present ones cannot show: that may also be the version of a database.
 pub(super) fn hides(omission: &PlannedOmission, effect: &DataEffect) -> bool {
     match &effect.kind {
+        // Beside a running stack, the new one is meant as a copy.
+        kind if omission.kind == DIRECTORY => matches!(kind, EffectKind::OtherStack { is_in_use: false, .. }),
         EffectKind::AnotherImage { before, after } => {
             !omission.files.is_empty() && strip_digest(before) != strip_digest(after)
         }

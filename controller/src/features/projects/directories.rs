@@ -81,10 +81,11 @@ impl<'a> Staging<'a> {
         let stack = self.contents.stack;
         let previous_project =
             state.project_version(stack).map(|version| self.versions.read_stored(version)).transpose()?;
+        let last_project =
+            state.find_last_project(stack).map(|version| self.versions.read_stored(version)).transpose()?;
         let outline = self.contents.read_left_outline();
-        let last = previous_project.as_deref().or(outline.as_ref());
-        if let Some((last, new)) = last.zip(self.project.listing.as_ref()) {
-            self.staged.last_apply = LastApply::compare(last, new);
+        if let Some(new) = &self.project.listing {
+            self.staged.last_apply = LastApply::compare(last_project.as_deref().or(outline.as_ref()), new);
             // A user has named the stack of a Git source, whatever its checkout is called.
             if self.project.is_relocated {
                 self.staged.last_apply.directory_name.clear();

@@ -1,5 +1,5 @@
-//! Compares the project of a request with that of the stack's last apply: which files it leaves out, and
-//! whether it comes from the same place.
+//! Compares the project of a request with that of the stack's last apply: which files and variables it
+//! leaves out, and whether it comes from the same place.
 
 use std::{
     collections::BTreeSet,
@@ -20,6 +20,8 @@ pub(crate) struct LastApply {
     pub(crate) left_out_files: Vec<String>,
     /// True if that is only the first Compose file, and another one is named in its place.
     pub(crate) has_other_main_file: bool,
+    /// Variables that had a value, and that the files still use although they are not set.
+    pub(crate) unset_variables: Vec<String>,
     pub(crate) origin: Origin,
     /// True if the two directories differ only in names that a program seems to have generated.
     pub(crate) is_like_pipeline: bool,
@@ -68,14 +70,16 @@ impl Files<'_> {
 }
 
 impl LastApply {
-    /// Compares the stored listing of the last apply with the files that a client has read.
-    pub(super) fn compare(last: &ProjectListing, new: &ProjectListing) -> Self {
-        let (Some(last_layout), Some(new_layout)) = (&last.layout, &new.layout) else {
-            return LastApply::default();
+    /// Compares the stored listing of the last apply, if there is one, with the files that a client has read.
+    pub(super) fn compare(last: Option<&ProjectListing>, new: &ProjectListing) -> Self {
+        let Some(new_layout) = &new.layout else { return LastApply::default() };
+        let directory = locate_project(new_layout);
+        let directory_name = directory.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        let Some((last, last_layout)) = last.and_then(|last| Some((last, last.layout.as_ref()?))) else {
+            return LastApply { directory_name, ..LastApply::default() };
         };
         let (last, new) =
             (Files { listing: last, layout: last_layout }, Files { listing: new, layout: new_layout });
-        let directory = locate_project(new_layout);
         let left_out_files = list_left_out(last, new);
         let has_other_main_file = left_out_files.len() == 1
             && left_out_files.first().map(PathBuf::from) == last.find_main_file()
@@ -84,9 +88,10 @@ impl LastApply {
         LastApply {
             left_out_files,
             has_other_main_file,
+            unset_variables: list_unset_variables(last_layout, new_layout),
             origin: find_origin(last, new),
             is_like_pipeline: differ_in_generated_names(&locate_project(last_layout), &directory),
-            directory_name: directory.file_name().unwrap_or_default().to_string_lossy().into_owned(),
+            directory_name,
         }
     }
 }
@@ -96,10 +101,21 @@ impl LastApply {
 pub(super) fn create_outline(listing: &ProjectListing) -> Option<ProjectListing> {
     let mut layout = listing.layout.clone()?;
     layout.variables.clear();
+    layout.set_variables.clear();
+    layout.unset_variables.clear();
     layout.uploaded_digests.clear();
     let names = BTreeSet::from_iter(layout.compose_files.iter().chain(&layout.env_files));
     let entries = listing.entries.iter().filter(|entry| names.contains(&entry.path)).cloned().collect();
     Some(ProjectListing { entries, layout: Some(layout) })
+}
+
+fn list_unset_variables(last: &ProjectLayout, new: &ProjectLayout) -> Vec<String> {
+    let mut had_value = BTreeSet::from_iter(&last.set_variables);
+    // Only an included project has set these.
+    for name in &last.unset_variables {
+        had_value.remove(name);
+    }
+    new.unset_variables.iter().filter(|name| had_value.contains(name)).cloned().collect()
 }
 
 fn is_default_file(path: &Path) -> bool {
@@ -146,6 +162,11 @@ fn list_left_out(last: Files<'_>, new: Files<'_>) -> Vec<String> {
         let stored =
             last.layout.env_files.iter().filter(|path| last.find_content(path).is_some() && !is_read(path));
         left_out.extend(stored.map(|path| last.to_relative(path)));
+    }
+    let missing = BTreeSet::from_iter(new.layout.missing_env_files.iter().map(Path::new));
+    if !missing.is_empty() {
+        let names = last.listing.entries.iter().map(|entry| last.to_relative(&entry.path));
+        left_out.extend(names.filter(|name| missing.contains(name.as_path())));
     }
     left_out.iter().map(|name| name.to_string_lossy().into_owned()).collect()
 }

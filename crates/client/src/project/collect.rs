@@ -31,7 +31,7 @@ use std::{
     path::{Path, PathBuf},
 };
 use wharf_cluster::{docker_socket::is_docker_socket, expand::has_placeholder};
-use wharf_compose::{LoadInput, Mount, MountFrom, MountKind};
+use wharf_compose::{LoadInput, Mount, MountFrom, MountKind, UsedVariables};
 use wharf_proto::{
     project::{MAX_MOUNT_ENTRIES, MAX_PROJECT_BYTES, MAX_PROJECT_ENTRIES},
     v1::{
@@ -59,6 +59,7 @@ pub(super) struct Origin<'a> {
     /// Absolute sources of the bind mounts that have a relative path in the Compose files. The value is true
     /// if a mount of the source has `:rw`.
     pub(super) relative_mounts: &'a BTreeMap<String, bool>,
+    pub(super) used_variables: &'a UsedVariables,
 }
 
 impl Origin<'_> {
@@ -182,6 +183,9 @@ impl Collection<'_> {
         let to_relative = |path: &Path| path.strip_prefix(top).unwrap_or(path).to_string_lossy().into_owned();
         let checkout = if origin.is_local { find_checkout(&origin.root.join(&self.directory)) } else { None };
         let Checkout { repository, directory: repository_directory } = checkout.unwrap_or_default();
+        let UsedVariables { set, unset, missing_files } = origin.used_variables;
+        let project_dir = origin.input.find_project_dir();
+        let missing_files = missing_files.iter().filter_map(|path| path.strip_prefix(&project_dir).ok());
         let layout = ProjectLayout {
             // Collecting the components removes the trailing slash that an empty `top` leaves.
             root: origin.root.join(top).components().collect::<PathBuf>().to_string_lossy().into_owned(),
@@ -192,6 +196,9 @@ impl Collection<'_> {
             variables,
             repository,
             repository_directory,
+            set_variables: set.iter().cloned().collect(),
+            unset_variables: unset.iter().cloned().collect(),
+            missing_env_files: missing_files.map(|path| path.to_string_lossy().into_owned()).collect(),
             // The controllers set these fields.
             has_directories: false,
             uploaded_digests: BTreeMap::new(),

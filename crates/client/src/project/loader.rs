@@ -108,6 +108,7 @@ impl<'a> Loader<'a> {
     pub fn convert(&self, input: &LoadInput, mut loaded: Loaded) -> Result<Stack> {
         let relative_mounts = std::mem::take(&mut loaded.relative_mounts);
         let inactive_services = std::mem::take(&mut loaded.inactive_services);
+        let mut used_variables = std::mem::take(&mut loaded.variables);
         // So far, only the Compose parser has read files. The next line also reads the files of secrets and
         // configs.
         let texts = self.used.borrow().clone();
@@ -115,6 +116,16 @@ impl<'a> Loader<'a> {
         let mut files = self.contents.borrow().clone();
         files.retain(|path, _| self.used.borrow().contains(path));
         let variables = self.find_used_variables(input, &stack.project, &texts);
+        // The console and `wharf download` lack the variables that are not stored, which must be no omission.
+        let is_dropped =
+            |name: &String| input.environment.contains_key(name) && !variables.contains_key(name);
+        if used_variables.set.iter().any(is_dropped) {
+            let project_name = Some(stack.project.name.clone());
+            let stored = LoadInput { environment: variables.clone(), project_name, ..input.clone() };
+            if let Ok(reloaded) = self.load_project(&stored) {
+                used_variables.set = reloaded.variables.set;
+            }
+        }
         let machine = Directory("/".into());
         let origin = Origin {
             tree: self.tree.unwrap_or(&machine),
@@ -124,6 +135,7 @@ impl<'a> Loader<'a> {
             files: &files,
             texts: &texts,
             relative_mounts: &relative_mounts,
+            used_variables: &used_variables,
         };
         let mut project = collect::collect_project(&origin, &stack.project, variables)?;
         project.inactive_services = inactive_services;

@@ -151,5 +151,8 @@ fn read_variables(session: &mut Session<'_>, item: &Field<'_>, variables: &Varia
         .and_then(|field| field.parse_choice(report, &[("raw", Format::Raw)]))
         .unwrap_or_default();
     let parsed = session.read_env_file(Path::new(&path), path_field.pos(), missing, format, variables);
+    if parsed.is_none() {
+        session.report.variable_uses.missing_files.insert(path.into());
+    }
     parsed.map(|parsed| parsed.variables).unwrap_or_default()
 }

@@ -7,6 +7,7 @@
 //! * `api`, `calls`, `controller`: the controller's handlers of requests, without Raft and a network
 //! * `remedies`: turns the advice of problems into steps; `image_updates`: a round of automatic updates
 //! * `stories`, `story_project`: generate scripts about data; `ledger` judges them; `guards`: fixed ones
+//! * `omissions`: the slips that need consent, and the choices that do not
 //! * `text`: the layout of the output
 
 mod api;
@@ -19,6 +20,7 @@ mod guards;
 mod image_updates;
 mod ledger;
 mod machine;
+mod omissions;
 mod points;
 mod registry;
 mod remedies;
