@@ -176,7 +176,7 @@ fn list_changed_parts(scalar: &Replacement, message: &str) -> Vec<Occurrence> {
 }
 
 /// Returns the names that follow a dollar sign.
-fn list_names(written: &str) -> impl Iterator<Item = &str> {
+pub(crate) fn list_names(written: &str) -> impl Iterator<Item = &str> {
     written.split('$').skip(1).filter_map(|rest| {
         rest.trim_start_matches('{').split(|c: char| !c.is_ascii_alphanumeric() && c != '_').next()
     })

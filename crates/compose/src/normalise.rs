@@ -14,6 +14,7 @@ mod ports;
 use std::path::Path;
 
 use crate::interpolate::Variables;
+use crate::literal_values::{protect_value, protect_variables};
 use crate::model::BuildContext;
 use crate::parse::build::{is_remote, parse_context};
 use crate::paths::resolve_host_path;
@@ -61,7 +62,7 @@ pub(crate) fn expand_service(node: &mut Node, path: &str, settings: &FileSetting
         }
     }
     if let Some(environment) = map.get_mut("environment") {
-        inherit_variables(&mut environment.value, settings, report);
+        expand_environment(&mut environment.value, settings, report);
     }
     if let Some(entry) = map.get_mut("build") {
         expand_build(&mut entry.value, &join_path(path, "build"), settings, report);
@@ -203,6 +204,26 @@ fn expand_names(
         }
     }
     node.value = Value::Map(map);
+}
+
+/// Completes the environment of a service, and escapes the placeholders that variables have brought.
+fn expand_environment(environment: &mut Node, settings: &FileSettings<'_>, report: &mut Report) {
+    let Some(entries) = environment.as_map() else { return };
+    let inherited = Vec::from_iter(entries.values().map(|entry| entry.value.is_null()));
+    inherit_variables(environment, settings, report);
+    let Some(entries) = environment.as_map_mut() else { return };
+    for (entry, is_inherited) in entries.values_mut().zip(inherited) {
+        let written = report.hidden_values.find_written(entry.value.pos);
+        let Value::Scalar(scalar) = &mut entry.value.value else { continue };
+        let protected = if is_inherited {
+            protect_value(&scalar.text)
+        } else {
+            written.and_then(|written| protect_variables(&scalar.text, written, settings.variables))
+        };
+        if let Some(text) = protected {
+            scalar.text = text;
+        }
+    }
 }
 
 /// Expands the environments of hooks.

@@ -41,7 +41,15 @@ pub(crate) fn read_env(files: &[PathBuf], arguments: Vec<String>) -> Result<Vec<
     let service = json!({ "image": SERVICE, "env_file": env_file_entries(files), "environment": arguments });
     let project = load_generated_project(json!({ "name": SERVICE, "services": { SERVICE: service } }))?;
     let variables = project.services.into_values().flat_map(|service| service.container.environment);
-    Ok(variables.map(|(name, value)| format!("{name}={value}")).collect())
+    let format_pair = |(name, value): (String, String)| {
+        let pair = format!("{name}={value}");
+        if arguments.contains(&pair) {
+            pair
+        } else {
+            format!("{name}={}", wharf_compose::restore_value(&value))
+        }
+    };
+    Ok(variables.map(format_pair).collect())
 }
 
 /// Parses a generated Compose file.

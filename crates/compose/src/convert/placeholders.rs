@@ -1,5 +1,4 @@
-//! Warns where Swarm's placeholders do not do what their author may expect: a text that looks like one is
-//! not expanded, or the value of a variable is expanded, which Compose never does.
+//! Warns where a text looks like one of Swarm's placeholders, but is not expanded.
 
 use super::compose;
 use std::collections::BTreeMap;
@@ -7,53 +6,26 @@ use wharf_cluster::expand::{Field, NAMESPACE_LABEL, Part, has_placeholder, parse
 
 /// Maximum length of a placeholder in a warning, in characters.
 const MAX_PLACEHOLDER_LENGTH: usize = 60;
-/// Placeholder that stands for two opening braces.
-const LITERAL_BRACES: &str = r#"{{"{{"}}"#;
 
 /// Returns a warning for each placeholder that Swarm does not support. As in Compose, the text that contains
 /// it is passed to the containers unchanged.
 ///
-/// Also returns a warning for each variable whose value is expanded. No warning quotes the value of a
-/// variable, which may be a password.
+/// No warning quotes the value of a variable, which may be a password.
 pub fn find_unknown_placeholders(project: &compose::Project) -> Vec<compose::Diagnostic> {
     let mut warnings = Vec::new();
     for (name, service) in &project.services {
         for (field, text) in list_texts_with_placeholders(service) {
-            if !has_placeholder(text) {
+            let mut variables = project.variables_with_braces.iter();
+            if !has_placeholder(text) || variables.any(|(_, value)| text.contains(value.as_str())) {
                 continue;
             }
-            let place = format!("services.{name}.{field}");
-            let variables = project.variables_with_braces.iter();
-            let used: Vec<_> = variables.filter(|(_, value)| text.contains(value.as_str())).collect();
-            let unknown = explain_unknown(text, &service.deploy.labels);
-            if used.is_empty() {
-                let hint = "the text is passed to the containers unchanged";
-                warnings.extend(unknown.map(|reason| warning(format!("{place}: {reason}"), hint.to_owned())));
-            } else if unknown.is_none() && parse_parts(text).is_ok() {
-                warnings.extend(warn_about_variables(&place, &field, &used));
+            if let Some(reason) = explain_unknown(text, &service.deploy.labels) {
+                let hint = "the text is passed to the containers unchanged".to_owned();
+                warnings.push(warning(format!("services.{name}.{field}: {reason}"), hint));
             }
         }
     }
     warnings
-}
-
-/// Returns the warning for an expanded text that contains the values of the `used` variables, unless these
-/// write all their braces literally.
-fn warn_about_variables(place: &str, field: &str, used: &[&(String, String)]) -> Option<compose::Diagnostic> {
-    let expanded = used.iter().filter(|(_, value)| value.split(LITERAL_BRACES).any(has_placeholder));
-    let names: Vec<&str> = expanded.map(|(name, _)| name.as_str()).collect();
-    // Several variables can have the same value. The one with the name of the field is the likely source.
-    let own_name = field.strip_prefix("environment.").filter(|name| names.contains(name));
-    let variable = own_name.or(names.first().copied())?;
-    let message = format!(
-        "{place}: the value of the variable {variable} has a template in double braces, which Wharf expands, \
-         unlike Compose"
-    );
-    let hint = format!(
-        "to pass it unchanged, write each {{{{ in the value as {LITERAL_BRACES}; to have it expanded without this \
-         warning, write the template in the Compose file"
-    );
-    Some(warning(message, hint))
 }
 
 /// Returns the texts of a service in which Swarm expands placeholders, with the names of their fields.
@@ -137,18 +109,17 @@ services:
     }
 
     #[test]
-    fn an_expanded_variable_is_named_without_its_value() {
+    fn only_the_placeholders_of_the_compose_file_are_expanded() {
         let read = |path: &std::path::Path| {
             let text = match path.file_name().and_then(|name| name.to_str()) {
-                Some(".env") => {
-                    "FORMAT='hush {{.Node.Hostname}}'\nPASSWORD='hush{{hush}}'\nUNUSED='{{.Task.ID}}'\n"
-                }
+                Some(".env") => "FORMAT='a {{.Node.ID}}'\nPASSWORD='a{{b}}'\nUNUSED='{{.Task.ID}}'\n",
                 Some("app.env") => {
-                    "SLOT='hush {{.Task.Slot}}'\nALERT='{{ .Labels.alertname }}'\nKEPT='{{\"{{\"}}.Task.Name}}'\n"
+                    "SLOT='{{.Task.Slot}}'\nALERT='{{ .Labels.alertname }}'\nQUOTE='{{\"a\"}}'\n"
                 }
                 _ => {
                     "name: shop\nservices: {web: {image: a, env_file: app.env, environment: \
-                     {TEXT: 'on ${FORMAT}', SECRET: '${PASSWORD}', OWN: '{{.Node.ID}}'}}}"
+                     [FORMAT, 'TEXT=on ${FORMAT}', 'SECRET=${PASSWORD}', 'OWN={{.Task.ID}}', \
+                     'MIXED={{.Task.ID}} ${FORMAT} ${PASSWORD}', 'DEFAULT=${UNSET:-{{.Task.ID}}}']}}"
                 }
             };
             Ok(text.as_bytes().to_vec())
@@ -156,12 +127,26 @@ services:
         let files = vec!["compose.yaml".into()];
         let input = crate::LoadInput { files, working_dir: "/shop".into(), ..Default::default() };
         let project = crate::load(&input, &read).unwrap().project;
-        assert_eq!(project.services["web"].container.environment["ALERT"], "{{ .Labels.alertname }}");
-        let warnings: Vec<String> =
-            find_unknown_placeholders(&project).iter().map(ToString::to_string).collect();
-        assert_eq!(warnings.len(), 2, "{warnings:?}");
-        assert!(warnings[0].contains("environment.SLOT: the value of the variable SLOT"), "{warnings:?}");
-        assert!(warnings[1].contains("environment.TEXT: the value of the variable FORMAT"), "{warnings:?}");
-        assert!(warnings.iter().all(|text| text.contains(LITERAL_BRACES) && !text.contains("hush")));
+        let expand = |text: &str| -> String {
+            let Ok(parts) = parse_parts(text) else { return text.to_owned() };
+            parts.into_iter().map(|part| if let Part::Text(text) = part { text } else { "7" }).collect()
+        };
+        for (name, expected) in [
+            ("SLOT", "{{.Task.Slot}}"),
+            ("ALERT", "{{ .Labels.alertname }}"),
+            ("QUOTE", "{{\"a\"}}"),
+            ("FORMAT", "a {{.Node.ID}}"),
+            ("TEXT", "on a {{.Node.ID}}"),
+            ("SECRET", "a{{b}}"),
+            ("OWN", "7"),
+            ("MIXED", "7 a {{.Node.ID}} a{{b}}"),
+            ("DEFAULT", "7"),
+        ] {
+            assert_eq!(expand(&project.services["web"].container.environment[name]), expected, "{name}");
+        }
+        assert_eq!(find_unknown_placeholders(&project), []);
+        let loaded = &project.services["web"].container.environment;
+        assert_eq!(crate::restore_value(&loaded["QUOTE"]), "{{\"a\"}}");
+        assert_eq!(crate::restore_value(&loaded["ALERT"]), "{{ .Labels.alertname }}");
     }
 }

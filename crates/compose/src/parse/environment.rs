@@ -12,6 +12,7 @@ use std::path::Path;
 use super::field::{Field, Object};
 use crate::env_file::{EnvFile, Format, Variable};
 use crate::interpolate::Variables;
+use crate::literal_values::protect_value;
 use crate::schema::join_path;
 use crate::session::{MissingFile, Session};
 
@@ -29,7 +30,8 @@ pub(super) fn read_environment(
     if let Some(field) = service.field("env_file") {
         for item in field.parse_items(&mut session.report) {
             for variable in read_variables(session, &item, variables) {
-                environment.insert(variable.name, variable.value);
+                let protected = protect_value(&variable.value);
+                environment.insert(variable.name, protected.unwrap_or(variable.value));
             }
         }
     }
