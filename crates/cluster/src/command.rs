@@ -175,7 +175,7 @@ pub enum Command {
     },
     /// Sets the number of replicas of several services, all or none.
     ScaleServices { replicas: Vec<(ServiceName, u32)> },
-    /// Replaces every task of a service without a change of its spec, or starts a scheduled job.
+    /// Replaces every task of a service, or starts a scheduled job. Replaced secrets and configs take effect.
     RestartService { service: ServiceName },
     /// Replaces every task of some services of a stack, in one release. (Since feature level 10.)
     RestartServices { stack: String, services: BTreeSet<String> },

@@ -68,6 +68,7 @@ mod release_limit;
 mod releases;
 mod remedies;
 mod removed_stacks;
+mod replaced_files;
 mod replaced_writers;
 mod requests;
 mod return_scope;

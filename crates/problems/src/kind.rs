@@ -73,6 +73,7 @@ define_kinds! {
     OutOfMemory: "out-of-memory", Service;
     UpdateStopped: "update-stopped", Service;
     UpdateRolledBack: "update-rolled-back", Service;
+    SecretOutdated: "secret-outdated", Service;
     JobFailed: "job-failed", Service;
     JobOverdue: "job-overdue", Service;
     ContainerFailing: "container-failing", Service;

@@ -10,6 +10,7 @@
 //! * `programs`: optional programs that a node lacks, although the cluster needs them
 //! * `health_checks`: tasks that go on although they were never healthy
 //! * `memory`: tasks that go on although the kernel kills their processes
+//! * `replaced_files`: services that still have the earlier content of a secret or config
 //! * `splits`: services of a stack that run apart, although they belong together
 //! * `standbys`: copies of volumes that are too old, and failovers; `volume_copies`: the choice of a copy
 //! * `backup_warnings`: what a good backup lacks
@@ -53,6 +54,7 @@ mod programs;
 mod registries;
 mod removed_nodes;
 mod repaired_updates;
+mod replaced_files;
 mod repository_access;
 mod routes;
 mod services;
@@ -105,6 +107,7 @@ pub use registries::{
     describe_waiting_primary, examine_registry_standbys,
 };
 pub use removed_nodes::describe_removed_node;
+pub use replaced_files::find_replaced_file_problem;
 pub use repository_access::{RepositoryReading, find_repository_problems};
 pub use routes::{
     Traffic, blame_dependency, describe_lost_proxies, describe_missing_proxy, find_route_errors,

@@ -83,7 +83,7 @@ pub struct CreateFile {
     /// Label; can be repeated
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse_key_value)]
     pub labels: Vec<(String, String)>,
-    /// Replace the existing content; services use the new content after their next apply
+    /// Replace the existing content; services get it with their next restart or apply
     #[arg(long)]
     pub replace: bool,
 }

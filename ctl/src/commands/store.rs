@@ -97,13 +97,11 @@ async fn report_earlier_content(client: &Client, kind: FileKind, name: String) {
     // An error is ignored, because the command itself was successful.
     for object in client.get(&request).await.unwrap_or_default() {
         if let Some(object::Object::File(file)) = object.object
-            && file.versions > 1
-            && !file.used_by.is_empty()
+            && !file.outdated_in.is_empty()
         {
             eprintln!(
-                "warning: the new content reaches {} only with the next apply; a restart keeps the earlier \
-                 content, and a rollback returns to it",
-                escape_value(&file.used_by.join(", "))
+                "warning: the new content reaches {} only when you restart, run or apply it",
+                escape_value(&file.outdated_in.join(", "))
             );
         }
     }

@@ -281,6 +281,8 @@ fn check_all_kinds_are_seen(observer: &Observer) {
         Kind::DataMissing,
         // The module `node_faults` causes it.
         Kind::OutOfMemory,
+        // The module `stores` causes it.
+        Kind::SecretOutdated,
         Kind::NoTrustedNode,
         Kind::DnsFailing,
         Kind::ClusterTimeWrong,

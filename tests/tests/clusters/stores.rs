@@ -128,7 +128,8 @@ fn only_tasks_can_read_a_secret_and_a_new_secret_replaces_them() {
     );
 }
 
-/// The command that replaces a secret names the services that still have the earlier content.
+/// The command that replaces a secret, and a problem, name the services that have the earlier content. A
+/// restart gives them the new one, and keeps their own files.
 fn check_replaced_secret(cluster: &Cluster, image: &str) {
     cluster.run_ok(&["secret", "create", "key", &cluster.write_file("key", "first")]);
     cluster.apply(&format!(
@@ -141,6 +142,21 @@ secrets: {{key: {{external: true}}}}
     let output = cluster.run(&["secret", "create", "key", &cluster.write_file("key", "second"), "--replace"]);
     let warning = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success() && warning.contains("reaches outer/app only"), "{warning}");
+    let read = |path: &str| cluster.run_ok(&["exec", "outer/app", "--", "cat", path]);
+    let find_problem =
+        || cluster.list_problems().into_iter().find(|problem| problem["id"] == "secret-outdated:outer/app");
+    let problem = wait_until("a problem names the service", 60, find_problem, Option::is_some).unwrap();
+    assert_eq!(problem["remedies"][0]["command"], "wharf restart outer/app");
+    cluster.wait_for_running("outer/app", 1, 60);
+    cluster.run_ok(&["exec", "outer/app", "--", "cp", "/run/secrets/key", "/own"]);
+    cluster.run_line("restart outer/app");
+    assert_eq!([read("/run/secrets/key"), read("/own")], ["second", "first"]);
+    wait_until("the problem has ended", 60, find_problem, Option::is_none);
+
+    // The restart of the only task is that of the service.
+    cluster.run_ok(&["secret", "create", "key", &cluster.write_file("key", "third"), "--replace"]);
+    cluster.run_line("restart outer/app.1");
+    assert_eq!(read("/run/secrets/key"), "third");
     cluster.run_ok(&["rm", "stack", "outer", "--yes"]);
     let remove = || cluster.run(&["secret", "rm", "key"]).status.success();
     wait_until("no task uses the secret", 60, remove, |is_removed| *is_removed);

@@ -2,6 +2,8 @@
 //! get no replacement are rejected. These include standalone containers, which keep their task; clients ask
 //! the container's node to restart it instead.
 
+use std::collections::BTreeSet;
+
 use tonic::Status;
 
 use super::service_or_task::ServiceOrTask;
@@ -30,13 +32,36 @@ pub(super) async fn restart_tasks(
         return Err(Status::invalid_argument(format!("tasks: must name 1 to {MAX_TASKS}")));
     }
     let find = |state: &State| {
-        request.tasks.iter().map(|text| find_replaceable_task(state, text)).collect::<Result<Vec<_>, _>>()
+        let tasks = request.tasks.iter().map(|text| find_replaceable_task(state, text));
+        choose_command(state, tasks.collect::<Result<Vec<_>, _>>()?)
     };
-    let tasks = match look_up(call, &request.request_id, find)? {
-        Lookup::Found(tasks) => tasks,
+    let command = match look_up(call, &request.request_id, find)? {
+        Lookup::Found(command) => command,
         Lookup::AlreadyExecuted(response) => return Ok(response),
     };
-    write(call, &request.request_id, Command::SetDesired { tasks }).await
+    write(call, &request.request_id, command).await
+}
+
+/// Returns the command that restarts tasks. A replaced secret or config reaches only a whole service, so the
+/// restart of all its tasks becomes that of the service. The task of a job is only an attempt within its run.
+fn choose_command(state: &State, tasks: Vec<(TaskId, DesiredState)>) -> Result<Command, Status> {
+    let ids = BTreeSet::from_iter(tasks.iter().map(|(id, _)| *id));
+    let services = BTreeSet::from_iter(ids.iter().filter_map(|id| Some(state.task(*id)?.service)));
+    let outdated = services
+        .iter()
+        .filter_map(|id| state.service(*id))
+        .find(|service| !service.spec.mode.is_job() && !state.list_replaced_files(service).is_empty());
+    let Some(service) = outdated else { return Ok(Command::SetDesired { tasks }) };
+    let name = &service.name;
+    if services.len() == 1
+        && state.tasks_of(service.id).all(|task| !task.is_wanted() || ids.contains(&task.id))
+    {
+        return Ok(Command::RestartService { service: name.clone() });
+    }
+    Err(Status::failed_precondition(format!(
+        "a secret or config of {name} was replaced, and a single task would keep the earlier value; to \
+         restart all its tasks with the new one: wharf restart {name}"
+    )))
 }
 
 /// Rejects a standalone container, which gets no other task. Its node restarts it, at the request of a

@@ -179,6 +179,13 @@ impl Queue {
                     self.add(Part::Volume(name.as_str().into()));
                 }
             }
+            Event::FileStored { kind, name, .. } => {
+                for user in state.services_using_file(*kind, name) {
+                    if let Some(service) = state.service_named(&user) {
+                        self.add(Part::Service(service.id));
+                    }
+                }
+            }
             Event::ReleaseAccepted { stack, .. } => {
                 state.services_of(stack).for_each(|service| self.add_service(state, service.id));
             }

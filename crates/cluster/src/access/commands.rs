@@ -233,10 +233,34 @@ impl<'a> User<'a> {
     /// Checks that a user may restart a service. For a job, that is another run.
     pub(crate) fn check_restart(&self, name: &ServiceName) -> Result<(), Refusal> {
         self.check_service(Action::Restart, name)?;
+        self.check_replaced_files(name)?;
         match self.state.service_named(name) {
             Some(job) if job.spec.mode.is_job() => check_late_permits(self.state, job),
             _ => Ok(()),
         }
+    }
+
+    /// Checks that a service may get the new contents of its replaced secrets and configs.
+    pub(crate) fn check_replaced_files(&self, name: &ServiceName) -> Result<(), Refusal> {
+        let User { state, rights } = *self;
+        let Some(service) = state.service_named(name) else { return Ok(()) };
+        let Some(spec) = state.renew_files(service) else { return Ok(()) };
+        for file in state.list_replaced_files(service) {
+            let subject = Subject::File(file.kind, &file.name);
+            let checked = if subject.check_change(state, rights).is_ok() {
+                // The user may have chosen the content, and would so control a privileged service.
+                self.check_single_spec(name, &spec)
+            } else if spec.author.is_admin() {
+                Ok(())
+            } else {
+                // The content may have been replaced because the stack has lost its permit.
+                subject.check_use(state, &spec.author.to_rights(), &name.stack)
+            };
+            checked.map_err(|refusal| {
+                subject.explain(&format!("it was replaced, and {name} would get its new content: {refusal}"))
+            })?;
+        }
+        Ok(())
     }
 
     pub(crate) fn check_task(&self, action: Action, task: TaskId) -> Result<(), Refusal> {

@@ -11,7 +11,7 @@ pub(super) fn list_effects(comparison: &Comparison<'_>) -> Vec<DataEffect> {
     let mut effects = Vec::new();
     for service in list_services(comparison.before, comparison.stack) {
         let keeps_files = comparison.after.service(service.id).is_some_and(|after| {
-            !after.removing && service.spec.template.passes_files_to(&after.spec.template)
+            !after.removing && comparison.after.passes_files(&service.spec.template, &after.spec.template)
         });
         if keeps_files || service.removing {
             continue;

@@ -23,13 +23,29 @@ pub fn list_changes_by_hand(state: &State, name: &str, stack: &SourceStack) -> V
         applied.keys().filter(is_removed).map(|short_name| format!("{short_name} was removed")).collect();
     for service in current {
         let short_name = &service.name.service;
-        match applied.get(&**short_name).map(|applied| list_changed_settings(service, applied)) {
+        let expected =
+            applied.get(&**short_name).map(|applied| adopt_external_files(state, service, applied));
+        match expected.map(|expected| list_changed_settings(service, &expected)) {
             None => changes.push(format!("{short_name} was added")),
             Some(settings) if settings.is_empty() => {}
             Some(settings) => changes.push(format!("{short_name}: {}", settings.join(", "))),
         }
     }
     changes
+}
+
+/// Returns `applied` with the contents that the service has of its external secrets and configs. A restart
+/// can bring others, and the repository does not choose them.
+fn adopt_external_files(state: &State, service: &Service, applied: &ServiceSpec) -> ServiceSpec {
+    let mut expected = applied.clone();
+    for (file, used) in
+        expected.template.container.files.iter_mut().zip(&service.spec.template.container.files)
+    {
+        if file.source == used.source && state.find_external_file(&service.name.stack, used).is_some() {
+            file.version.clone_from(&used.version);
+        }
+    }
+    expected
 }
 
 /// Returns the settings of a service that somebody has changed since it had the spec `applied`.

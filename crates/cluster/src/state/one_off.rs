@@ -37,6 +37,7 @@ impl State {
     ) -> Result<TaskTemplate, Rejection> {
         let name = &service.name;
         let mut template = service.spec.template.clone();
+        self.take_replaced_files(&name.stack, &mut template);
         let original = &template.container;
         if service.is_run() || original.exec_in.is_some() || !original.shared_namespaces.is_empty() {
             return Err(Rejection::Precondition(format!(

@@ -102,7 +102,7 @@ impl State {
         let is_requested = last.is_wanted()
             || last.stop_reason == Some(StopReason::Restarted)
             || previous.restarted != candidate.template.restarted;
-        let is_restarted = is_requested && previous.has_same_settings(candidate.template);
+        let is_restarted = is_requested && self.is_same_container(previous, candidate.template);
         last.node == Some(node.id) && is_restarted && !self.nodes().any(|other| other.is_schedulable())
     }
 
@@ -122,7 +122,7 @@ impl State {
 
     fn can_pass_files(&self, from: &Task, to: &Task) -> bool {
         let is_restart = || match (self.template_of(from), self.template_of(to)) {
-            (Some(old), Some(new)) => old.passes_files_to(new),
+            (Some(old), Some(new)) => self.passes_files(old, new),
             _ => false,
         };
         self.keeps_files(from) && (from.template_version == to.template_version || is_restart())

@@ -96,7 +96,8 @@ impl State {
                 )
             });
             // `restarted` counts the restarts that users have asked for.
-            let is_restart = template.restarted != current.restarted && template.has_same_settings(current);
+            let is_restart =
+                template.restarted != current.restarted && self.is_same_container(template, current);
             return Some(if is_rollback {
                 StopReason::RolledBack
             } else if is_restart {

@@ -92,6 +92,7 @@ mod registries;
 mod registry_roles;
 mod releases;
 mod removals;
+mod replaced_files;
 mod replaced_writers;
 mod reported_texts;
 mod requests;

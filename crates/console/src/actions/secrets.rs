@@ -53,7 +53,17 @@ pub(super) async fn store(visitor: &Visitor, form: &Fields, mode: StoreMode) -> 
         )),
         _ => status,
     })?;
-    Ok(Reply::done(&format!("Secret {name} {}.", if replace { "has its new value" } else { "is stored" })))
+    if !replace {
+        return Ok(Reply::done(&format!("Secret {name} is stored.")));
+    }
+    let outdated = visitor.find::<StoredFile>(Kind::Secret, name).await?.outdated_in.join(", ");
+    Ok(Reply::done(&if outdated.is_empty() {
+        format!("Secret {name} has its new value.")
+    } else {
+        format!(
+            "Secret {name} is replaced. The new value reaches {outdated} only when you restart or run it."
+        )
+    }))
 }
 
 pub(super) async fn remove(visitor: &Visitor, form: &Fields) -> Result<Reply> {

@@ -295,7 +295,7 @@ impl Assignment {
             stop_timeout: state.find_stop_timeout(task).map(|timeout| to_millis(timeout.to_duration())),
             // A task of the failed update must not take the files that a rollback returns.
             has_adopted_files: service.spec.has_adopted_files()
-                && service.spec.template.passes_files_to(template),
+                && state.passes_files(&service.spec.template, template),
             // These four matter when the task stops or starts, and are sent again with each desired state.
             keeps_files: state.keeps_files(task),
             ends_by_restart: task.ends_by_restart(),

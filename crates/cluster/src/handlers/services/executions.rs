@@ -47,7 +47,13 @@ pub(super) fn start_now(state: &State, service: &Service) -> EventsResult {
             |[command]| format!("job {name} is suspended; to resume it: {command}"),
         ));
     }
-    Ok(start(state, service, /* due */ None))
+    let mut events = super::restarts::derive_renewal(state, service)?;
+    if events.is_empty() {
+        return Ok(start(state, service, /* due */ None));
+    }
+    let renewed = state.with_events(&events);
+    events.extend(start(&renewed, super::find_service(&renewed, name)?, /* due */ None));
+    Ok(events)
 }
 
 /// Records that the execution for a time of the schedule does not start, for the reason in `message`.

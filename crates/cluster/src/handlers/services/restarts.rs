@@ -1,10 +1,11 @@
-//! The commands that replace the tasks of services without a change of their specs.
+//! The commands that replace the tasks of services. Their specs stay, except that replaced secrets and
+//! configs take effect.
 //!
 //! All services of one command get their rollouts at once. So a dependent waits for the new tasks of its
 //! dependencies, as it does in an update.
 
 use super::{
-    derive_restart, executions, find_service, restart_dependents, runs::check_not_a_run,
+    derive_restart, executions, find_service, replace_spec, restart_dependents, runs::check_not_a_run,
     update_stack_versions,
 };
 use crate::{
@@ -14,7 +15,7 @@ use crate::{
         rules::{EventsResult, Handler, Rules},
     },
     level::Level,
-    model::{AuditEntry, ReleaseOrigin, ServiceName},
+    model::{AuditEntry, ReleaseOrigin, Service, ServiceName},
     state::{Rejection, RejectionKind, State},
 };
 use std::collections::BTreeSet;
@@ -56,6 +57,7 @@ fn create_rules<'a>(level: Level, names: Vec<ServiceName>) -> Rules<'a> {
 
 fn derive_release(state: &State, stack: &str, names: &[ServiceName]) -> EventsResult {
     let mut events = update_stack_versions(state, [stack.into()]);
+    let mut origin = ReleaseOrigin::Restart;
     for name in names {
         let service = find_service(state, name)?;
         check_not_a_run(service)?;
@@ -71,8 +73,22 @@ fn derive_release(state: &State, stack: &str, names: &[ServiceName]) -> EventsRe
                 |[command]| format!("job {name} has parameters; to run it: {command}"),
             ));
         }
-        events.push(derive_restart(service, &service.spec));
+        let renewed = state.renew_files(service);
+        // Rollbacks pass over a mere restart, because it has changed nothing that could return.
+        if renewed.is_some() {
+            origin = ReleaseOrigin::Service;
+        }
+        events.push(derive_restart(service, renewed.as_ref().unwrap_or(&*service.spec)));
     }
     restart_dependents(state, stack, &mut events);
-    Ok(record_release(state, ReleaseOrigin::Restart, events))
+    Ok(record_release(state, origin, events))
+}
+
+/// Returns the release that gives a job the new contents of its replaced secrets and configs, before a run
+/// that a user asks for. Without such files, there are no events.
+pub(super) fn derive_renewal(state: &State, job: &Service) -> EventsResult {
+    let Some(spec) = state.renew_files(job) else { return Ok(Vec::new()) };
+    let mut events = update_stack_versions(state, [job.name.stack.clone()]);
+    events.extend(replace_spec(state, job, spec)?);
+    Ok(record_release(state, ReleaseOrigin::Service, events))
 }

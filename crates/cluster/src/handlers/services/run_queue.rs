@@ -54,7 +54,9 @@ pub(crate) fn queue<'a>(name: &'a ServiceName, values: &'a Values) -> Handler<'a
         let values = Arc::new(values.clone());
         let execution =
             Execution { state: ExecutionState::Waiting, values, ..new_execution(state, job, /* due */ None) };
-        Ok(vec![Event::ExecutionRecorded { id: job.id, execution }])
+        let mut events = super::restarts::derive_renewal(state, job)?;
+        events.push(Event::ExecutionRecorded { id: job.id, execution });
+        Ok(events)
     })
 }
 

@@ -31,6 +31,9 @@ pub(crate) fn apply<'a>(name: &'a ServiceName, spec: &'a ServiceSpec, expected_v
         // not read them.
         let may_operate = user.check_service(Action::Scale, name).is_ok();
         if may_operate && find_operation(user.state, name, spec).is_some_and(|operation| operation == *spec) {
+            if user.state.service_named(name).is_some_and(|service| !user.state.only_scales(service, spec)) {
+                user.check_replaced_files(name)?;
+            }
             return if spec.mode.is_job() {
                 user.check_restart(name)
             } else {
@@ -46,8 +49,12 @@ pub(crate) fn apply<'a>(name: &'a ServiceName, spec: &'a ServiceSpec, expected_v
         check_version(name, existing.map(|service| &**service), expected_version)?;
         projects::check_files(state, &name.stack, &spec.template.container)?;
         let mut spec = spec.clone();
-        for file in &mut spec.template.container.files {
-            set_file_version(state, file)?;
+        if let Some(service) = existing.filter(|service| state.only_scales(service, &spec)) {
+            spec.template.clone_from(&service.spec.template);
+        } else {
+            for file in &mut spec.template.container.files {
+                set_file_version(state, file)?;
+            }
         }
         // For a service with autoscaling, decide whose number of replicas counts.
         match existing.map(|service| &*service.spec) {
