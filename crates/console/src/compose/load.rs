@@ -59,7 +59,7 @@ pub(super) fn load_draft(edit: Edit) -> Result<Draft, Vec<Finding>> {
 /// stack              name of the stack
 /// path, file         path and new text of the edited file
 /// variables          new text of the project's env file; absent if the editor does not show it
-/// variable, value    pairs: variables that came from the environment of the last apply
+/// variable, value    pairs: new values for variables from the environment of the last apply
 /// ```
 pub(super) fn load_stack(edit: Edit) -> Result<(Stack, Vec<Finding>), Vec<Finding>> {
     let form = Fields::parse(edit.form.as_bytes());
@@ -92,9 +92,8 @@ pub(super) fn load_stack(edit: Edit) -> Result<(Stack, Vec<Finding>), Vec<Findin
     write(&path, form.get("file"))?;
     let mut input = project.input(&name);
     for (variable, value) in form.list("variable").zip(form.list("value")) {
-        // A browser changes line endings even in a value that the user has not edited. So the stored value is
-        // replaced only if it differs in more than that.
-        if input.environment.get(variable).is_none_or(|known| normalize(known) != normalize(value)) {
+        // The page does not show the stored value, so an empty field keeps it.
+        if !value.is_empty() {
             input.environment.insert(variable.to_owned(), normalize(value));
         }
     }

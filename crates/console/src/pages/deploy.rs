@@ -45,8 +45,8 @@ struct EditorContent {
     text: String,
     /// `None` if the file with the variables is not text.
     variables: Option<String>,
-    /// Variables of the shell in which the stack was applied.
-    environment: BTreeMap<String, String>,
+    /// Names of the variables that came from a source or a shell. Their values may be secrets.
+    environment: Vec<String>,
     /// True if the project is small enough to be checked while the user types.
     is_checked: bool,
     is_yaml: bool,
@@ -131,13 +131,12 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
                             placeholder="TAG=1.27" { "\n" (variables) }
                         }
                     }
-                    @for (name, value) in &editor.environment {
+                    @for name in &editor.environment {
                         input type="hidden" name="variable" value=(name);
                         label {
-                            (name) ", from the shell of wharf apply"
-                            textarea name="value" rows="1" spellcheck="false" autocapitalize="off" {
-                                "\n" (value)
-                            }
+                            (name) ", from a Git source or the shell of wharf apply"
+                            textarea name="value" rows="1" spellcheck="false" autocapitalize="off"
+                                placeholder="stays as it is" {}
                         }
                     }
                 }
@@ -213,7 +212,7 @@ fn open_project(project: &StoredProject, stack: &str, file: &str) -> Result<Edit
         head,
         text,
         variables: if has_variables { read_text(project, &variables_file) } else { Some(String::new()) },
-        environment: project.variables().clone(),
+        environment: project.variables().keys().cloned().collect(),
         is_checked: project.files().map(|(_, size)| size).sum::<u64>() <= MAX_CHECKED_BYTES,
         is_yaml: project.compose_files().iter().any(|known| known == path)
             || path.ends_with(".yaml")

@@ -16,6 +16,7 @@ DIRECTORY = sys.argv[1]
 PASSWORD = "a password of the repository"
 TOKEN = "token-of-the-forge"
 SERVICE = "command: [sleep, 1h], stop_signal: SIGKILL, deploy: {update_config: {monitor: 1s}}"
+WIKI = f"services: {{web: {{build: ., environment: {{MSG: '$MSG'}}, {SERVICE}}}}}"
 BLOG = f"""name: blog
 services:
   web: {{build: ., x-wharf-route: "blog.test:80", {SERVICE}}}
@@ -170,13 +171,14 @@ class PrivateGitHandler(GitHandler):
 
 def follow_repository(console):
     page = console.page
-    commit_files("wiki", "First page", {"compose.yaml": f"services: {{web: {{build: ., {SERVICE}}}}}", "Dockerfile": GOOD % 1})
+    commit_files("wiki", "First page", {"compose.yaml": WIKI, "Dockerfile": GOOD % 1})
     console.open("stacks")
     console.follow("Deploy from Git")
     page.get_by_label("Stack", exact=True).fill("wiki")
     # No SSH server runs there.
     page.get_by_label("Repository").fill(f"git@{OWN_ADDRESS}:wiki.git")
     page.get_by_text("More settings").click()
+    page.fill("[name=variables]", "MSG=words of the source")
     console.inspect("new-source", height=1150)
     with page.expect_navigation():
         console.confirm("Follow the repository")
@@ -189,6 +191,8 @@ def follow_repository(console):
         with page.expect_navigation():
             console.confirm("Save")
         console.shows("#commits", re.compile("First page.*running.*deployed", re.S))
+        assert_hidden(console, "words of the source", ["source?name=wiki", "deploy?stack=wiki"])
+        assert 'value="MSG"' in console.window.request.get(console.base + "deploy?stack=wiki").text()
         commit_files("wiki", "Render tables", {"Dockerfile": BROKEN})
         console.confirm("Deploy now")
         expect(page.locator("#commits .excerpt")).to_contain_text("syntax error in line 42")
