@@ -76,6 +76,7 @@ impl Described for StoredFile {
         Row::default()
             .with("Name", &self.name)
             .with("Kind", &self.kind)
+            .with("Stack", format_owner(&self.name, &self.stack, Some(&self.labels)))
             .with_wide("Size", Value::Size(self.size))
             .with("Used by", Value::Services(self.used_by.clone()))
             .with("Outdated in", Value::Services(self.outdated_in.clone()))

@@ -1,13 +1,18 @@
 //! Stores and removes secrets and configs.
 
+use std::collections::BTreeMap;
+
 use tonic::{Code, Status};
 use wharf_client::request_id;
-use wharf_cluster::access::STACK_LABEL;
-use wharf_proto::v1::{Kind, RemoveFileRequest, StoreFileRequest, StoredFile};
+use wharf_cluster::access::{STACK_LABEL, find_owner};
+use wharf_proto::{
+    convert::check_name,
+    v1::{Kind, RemoveFileRequest, Stack, StoreFileRequest, StoredFile},
+};
 
 use super::Reply;
 use crate::{
-    api::{Result, Visitor},
+    api::{Result, Visitor, list_request},
     route::Fields,
 };
 
@@ -29,15 +34,17 @@ pub(super) async fn store(visitor: &Visitor, form: &Fields, mode: StoreMode) -> 
     if value.is_empty() {
         return Err(Status::invalid_argument("value: is empty"));
     }
-    let mut labels = if replace {
-        visitor.find::<StoredFile>(Kind::Secret, name).await?.labels
+    let labels = if replace {
+        let secret = visitor.find::<StoredFile>(Kind::Secret, name).await?;
+        check_same_stack(&secret, stack)?;
+        secret.labels
+    } else if stack.is_empty() {
+        BTreeMap::new()
     } else {
-        Default::default()
+        check_stack(visitor, stack, /* is_new */ !form.get("new-stack").is_empty()).await?;
+        // The label assigns the secret to a stack, so that the roles in this stack apply to it.
+        BTreeMap::from([(STACK_LABEL.to_owned(), stack.to_owned())])
     };
-    // The label assigns the secret to a stack, so that the roles in this stack apply to it.
-    if !stack.is_empty() {
-        labels.insert(STACK_LABEL.to_owned(), stack.to_owned());
-    }
     let request = StoreFileRequest {
         request_id: request_id(),
         kind: "secret".to_owned(),
@@ -64,6 +71,30 @@ pub(super) async fn store(visitor: &Visitor, form: &Fields, mode: StoreMode) -> 
             "Secret {name} is replaced. The new value reaches {outdated} only when you restart or run it."
         )
     }))
+}
+
+/// Refuses a replacement that names another stack, whose users would get the secret.
+fn check_same_stack(secret: &StoredFile, stack: &str) -> Result<()> {
+    let declaring = if secret.stack.is_empty() { None } else { Some(secret.stack.as_str()) };
+    if stack.is_empty() || stack == find_owner(&secret.name, declaring, &secret.labels) {
+        return Ok(());
+    }
+    Err(Status::invalid_argument(format!(
+        "stack: secret {} does not belong to this stack, and a replacement does not move it; empty the field",
+        secret.name
+    )))
+}
+
+/// Refuses a mistyped stack, because whoever creates one of that name could read the secret.
+async fn check_stack(visitor: &Visitor, name: &str, is_new: bool) -> Result<()> {
+    check_name("stack", name)?;
+    let stacks: Vec<Stack> = visitor.get(list_request(Kind::Stack)).await?;
+    if is_new || stacks.iter().any(|stack| stack.name == name) {
+        return Ok(());
+    }
+    Err(Status::invalid_argument(format!(
+        "stack: there is no stack {name}; correct the name, or tick \"I will deploy this stack later\""
+    )))
 }
 
 pub(super) async fn remove(visitor: &Visitor, form: &Fields) -> Result<Reply> {

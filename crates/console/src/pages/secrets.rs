@@ -63,6 +63,10 @@ fn render_form() -> Markup {
                     "Stack that may use it (optional)"
                     input name="stack" autocomplete="off" autocapitalize="off" spellcheck="false";
                 }
+                label .check {
+                    input type="checkbox" name="new-stack";
+                    "I will deploy this stack later"
+                }
                 label .whole-row {
                     "Value"
                     textarea name="value" rows="3" required autocomplete="off" autocapitalize="off"
