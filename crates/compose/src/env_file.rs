@@ -1,6 +1,6 @@
 //! Parses env files (`.env` and the files in `env_file`) by the rules of Compose.
 
-use std::borrow::Cow;
+use std::{borrow::Cow, collections::BTreeMap};
 
 use crate::interpolate::{InterpolationError, Variables, substitute};
 
@@ -39,6 +39,8 @@ pub(crate) struct EnvFile {
     pub(crate) variables: Vec<Variable>,
     /// Unset variables that the file uses, with their lines.
     pub(crate) unset_variables: Vec<(usize, String)>,
+    /// Lines with only a name, whose variable is not set.
+    pub(crate) lines_without_value: Vec<usize>,
     /// Valid syntax that probably has an unintended meaning.
     pub(crate) warnings: Vec<EnvFileWarning>,
 }
@@ -76,7 +78,10 @@ pub(crate) fn parse(text: &str, format: Format, outer: &Variables) -> Result<Env
             // A name without a separator takes its value from `outer`, and is omitted if it is not set there.
             (None, _) => match outer.get(name.text) {
                 Some(value) => value.clone(),
-                None => continue,
+                None => {
+                    file.lines_without_value.push(line);
+                    continue;
+                }
             },
             (Some(_), Format::Raw) => reader.take_line().to_owned(),
             (Some(_), Format::Dotenv) => {
@@ -99,6 +104,27 @@ pub(crate) fn parse(text: &str, format: Format, outer: &Variables) -> Result<Env
         file.variables.push(Variable { name: name.text.to_owned(), value, line });
     }
     Ok(file)
+}
+
+/// Returns the variables of a text in the format of `.env`, which has no environment to take values from.
+///
+/// # Errors
+/// If a line is invalid, or needs a variable that the text does not set. The message has only the number of
+/// the line, because that may be a secret.
+pub fn parse_variables(text: &str) -> Result<BTreeMap<String, String>, String> {
+    let file =
+        parse(text, Format::Dotenv, &Variables::new()).map_err(|LineError { line, message, hint }| {
+            format!("line {line}: {message}{}", hint.map(|hint| format!("; {hint}")).unwrap_or_default())
+        })?;
+    if let Some(line) = file.lines_without_value.first() {
+        return Err(format!("write line {line} as NAME=VALUE"));
+    }
+    if let Some((line, _)) = file.unset_variables.first() {
+        return Err(format!(
+            "line {line} uses an unset variable; to keep a $, put the value in single quotes"
+        ));
+    }
+    Ok(file.into_pairs().collect())
 }
 
 /// Name of a variable, and the separator after it.
@@ -315,8 +341,6 @@ fn unescape(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
     use super::*;
 
     fn parse_dotenv(text: &str) -> Result<Vec<(String, String)>, LineError> {

@@ -16,6 +16,9 @@ use crate::{
     route::Fields,
 };
 
+/// Largest size of the text with the variables in bytes. It is parsed within the controller.
+const MAX_VARIABLES_BYTES: usize = 64 << 10;
+
 /// Adds a source. Its request expects the version 0, so it replaces no existing one.
 pub(super) async fn add(visitor: &Visitor, form: &Fields) -> Result<Reply> {
     let request = create_request(form, SourceSpec::default().into())?;
@@ -97,16 +100,15 @@ fn create_request(form: &Fields, current: SourceSettings) -> Result<SetSourceReq
     })
 }
 
-/// Parses lines of the form `NAME=VALUE`. An error names only the line, because it may be a secret.
+/// Parses the variables as the editor does: like a file `.env`.
 fn parse_variables(text: &str) -> Result<BTreeMap<String, String>> {
-    let mut variables = BTreeMap::new();
-    for (number, line) in (1..).zip(text.lines()).filter(|(_, line)| !line.trim().is_empty()) {
-        let Some((name, value)) = line.split_once('=').filter(|(name, _)| !name.trim().is_empty()) else {
-            return Err(Status::invalid_argument(format!("variables: write line {number} as NAME=VALUE")));
-        };
-        variables.insert(name.trim().to_owned(), value.to_owned());
-    }
-    Ok(variables)
+    let parsed = if text.len() > MAX_VARIABLES_BYTES {
+        Err(format!("have more than {} KiB", MAX_VARIABLES_BYTES >> 10))
+    } else {
+        // Browsers end the lines of a text area with CRLF.
+        wharf_compose::parse_variables(&text.replace("\r\n", "\n"))
+    };
+    parsed.map_err(|reason| Status::invalid_argument(format!("variables: {reason}")))
 }
 
 #[cfg(test)]
@@ -125,5 +127,15 @@ mod tests {
         assert_eq!(create("branch=main").unwrap().settings.unwrap().tags, "");
         let error = create("variables=%0Asecret").unwrap_err();
         assert_eq!(error.message(), "variables: write line 2 as NAME=VALUE");
+    }
+
+    #[test]
+    fn variables_are_read_like_an_env_file() {
+        let variables = parse_variables("# note\r\nMSG=\"hello world\"\r\nKEY='a$b\r\nc'\r\n").unwrap();
+        assert_eq!(Vec::from_iter(variables.into_values()), ["a$b\nc", "hello world"]);
+        for text in ["KEY=pa$hidden", "KEY='hidden", "hidden words"] {
+            let error = parse_variables(text).unwrap_err();
+            assert!(error.message().contains("line 1") && !error.message().contains("hidden"), "{error}");
+        }
     }
 }

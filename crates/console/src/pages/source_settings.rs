@@ -53,7 +53,7 @@ fn render_fields(source: &Source) -> Markup {
     });
     let variables = Field::new("variables", "Variables")
         .with_placeholder("NAME=VALUE")
-        .with_hint("One in each line. They are stored like secrets, and those that you do not name stay.");
+        .with_hint("As in a file .env. They are stored like secrets, and those that you do not name stay.");
     let host_key = Field::new("host-key", "Key of the SSH server")
         .with_placeholder("ssh-ed25519 AAAA…")
         .with_hint("Without it, the first key that the server shows is trusted.");
