@@ -121,6 +121,35 @@ volumes: {{db: {{}}, unused: {{}}, cache: {{x-wharf-backup: false}}}}
 }
 
 #[test]
+fn a_host_path_keeps_its_backups_when_it_grows() {
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
+    set_repository(&cluster, &cluster.path("repository"));
+    let (image, mail) = (import_busybox(&cluster, "1"), cluster.path("mail"));
+    fs::create_dir(&mail).expect("create a directory");
+    let keys = format!("command: sleep 1000, stop_signal: SIGKILL, volumes: ['{mail}:/mail']");
+    cluster.apply(&format!("name: wiki\nservices:\n  app: {{image: '{image}', {keys}}}\n"));
+    run_shell(&cluster, "echo first >/mail/first");
+    let stand_in = cluster.wait_for_output("volume ls -o name", &["wiki_path."]).trim().to_owned();
+    cluster.run_line("volume backup --stack wiki");
+
+    // Links are the cheapest way beyond the limit of 100,000 files.
+    for number in 0..=100_000 {
+        let original = format!("{mail}/{}", number - number % 1_000);
+        if number % 1_000 == 0 {
+            fs::write(&original, "").expect("write a file");
+        } else {
+            fs::hard_link(&original, format!("{mail}/{number}")).expect("create a link");
+        }
+    }
+    cluster.run_ok(&["backup", "--volumes", "@every 5s"]);
+    let count_backups = || {
+        let events = cluster.events().into_iter();
+        events.filter(|event| event.action == "backed up" && event.name == stand_in).count()
+    };
+    wait_until("the grown directory is saved", 300, count_backups, |count| *count > 1);
+}
+
+#[test]
 fn the_backups_of_a_host_path_outlast_its_stand_in() {
     let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
     set_repository(&cluster, &cluster.path("repository"));

@@ -1,4 +1,4 @@
-//! Has nodes measure the written host paths, so that only small ones get the default backups. A path is
+//! Has nodes measure the written host paths, so that only small ones begin to get backups. A path is
 //! measured when a leader first sees it, and again before each of these backups. A path without a stand-in is
 //! tried again sooner, unless it is unfit: its task may not have created the directory yet.
 
@@ -147,9 +147,19 @@ async fn measure(core: &Core, sessions: &Sessions, written: &WrittenPath) -> Res
     let node = core.published.state().node_name(written.node);
     let what = What::Volume(OpenVolume { path: written.path.to_string(), ..OpenVolume::default() });
     let mut agent = AgentJob::open_job(sessions, written.node, &node, what).await?;
-    let limits =
-        EstimatePoint { has_repository: true, size_limit: MAX_HOST_PATH_BYTES, file_limit: MAX_FILES };
+    let limits = {
+        let state = core.published.state();
+        let stand_in = state.volume(&name_stand_in(&written.stack, &written.path));
+        choose_limits(stand_in.is_some_and(|volume| volume.backups.last_good.is_some()))
+    };
     Ok(agent.run(Step::MeasurePath(limits)).await?.estimate.unwrap_or_default().omission)
+}
+
+/// A path that has a backup keeps getting them, however it grows.
+fn choose_limits(has_backup: bool) -> EstimatePoint {
+    let (size_limit, file_limit) =
+        if has_backup { (u64::MAX, u64::MAX) } else { (MAX_HOST_PATH_BYTES, MAX_FILES) };
+    EstimatePoint { has_repository: true, size_limit, file_limit }
 }
 
 #[cfg(test)]
