@@ -37,11 +37,39 @@ pub fn list_notices(state: &State, rights: &Rights, stack: &str) -> Vec<Notice> 
         let is_of_stack = found.owner == stack || found.users.iter().any(|user| *user.stack == *stack);
         (stack.is_empty() || is_of_stack)
             && rights.allows(Action::Read, &found.owner)
-            && !state.find_data(&found.id.data).is_some_and(|record| record.is_dismissed(found.id.kind))
+            && found.id.kind != NoticeKind::NotSaved
+            && !found.is_dismissed(state)
     };
     let shown = list_findings(state, rights).into_iter().filter(is_shown);
     let shown = shown.map(|found| Notice { id: Some(found.id), stack: found.owner, text: found.text });
     without_backup.into_iter().chain(shown).collect()
+}
+
+/// Mounted data that the default backups leave out.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UnsavedData {
+    /// Id with which a user declines its backups.
+    pub id: NoticeId,
+    /// Stack that mounts it.
+    pub stack: String,
+    /// Why it is left out, and how to include it.
+    pub text: String,
+}
+
+/// Returns the data that the default backups leave out, and for which nobody has declined them. It is a
+/// problem, and only shares its dismissal with the notices.
+#[must_use]
+pub fn list_unsaved_data(state: &State) -> Vec<UnsavedData> {
+    let mut findings = backups::list(state, &state.index_volume_users());
+    let mut names = BTreeSet::new();
+    findings.retain(|found| {
+        found.id.kind == NoticeKind::NotSaved
+            && !found.owner.contains(PREVIEW_MARK)
+            && !found.is_dismissed(state)
+            && names.insert(found.id.data.clone())
+    });
+    let convert = |found: Finding| UnsavedData { id: found.id, stack: found.owner, text: found.text };
+    findings.into_iter().map(convert).collect()
 }
 
 /// Returns whether the cause of a notice is there, dismissed or not.
@@ -56,6 +84,12 @@ struct Finding {
     /// Services that mount the data or may miss it, which may be of other stacks.
     users: BTreeSet<ServiceName>,
     text: String,
+}
+
+impl Finding {
+    fn is_dismissed(&self, state: &State) -> bool {
+        state.find_data(&self.id.data).is_some_and(|record| record.is_dismissed(self.id.kind))
+    }
 }
 
 /// Returns all notices. Their texts name no service that `rights` hide.

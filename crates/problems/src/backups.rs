@@ -3,7 +3,14 @@
 
 use std::time::Duration;
 
-use wharf_cluster::{backup::find_default_start, ids::Timestamp, model, state::State, timetable::Timetable};
+use wharf_cluster::{
+    backup::find_default_start,
+    ids::Timestamp,
+    model,
+    notices::{UnsavedData, describe_ended_backups, list_unsaved_data},
+    state::State,
+    timetable::Timetable,
+};
 use wharf_proto::{
     display::format_span,
     remedies::RemedyKind,
@@ -97,7 +104,7 @@ pub fn find_backup_problem(volume: &Volume, is_overdue: bool, now: Timestamp) ->
 /// Returns the problem of a volume that has had scheduled backups, and that the default ones leave out.
 #[must_use]
 pub fn find_ended_backups_problem(state: &State, volume: &model::Volume, now: Timestamp) -> Option<Problem> {
-    let cause = wharf_cluster::notices::describe_ended_backups(state, volume)?;
+    let cause = describe_ended_backups(state, volume)?;
     let name = &volume.name.to_string();
     let age = describe_last_backup(volume.backups.last_good.as_ref().map(|backup| backup.at), now);
     let reason = format!("{age} Unless it needs no more (x-wharf-backup: false), mend this: {cause}");
@@ -105,6 +112,25 @@ pub fn find_ended_backups_problem(state: &State, volume: &model::Volume, now: Ti
     let remedies = vec![advise("See the volumes:", &["volume", "ls"])];
     let problem = create_problem(Kind::BackupFailing, name, Severity::Warning, title, &reason, remedies);
     Some(Problem { stack: volume.stack.as_deref().unwrap_or_default().to_owned(), ..problem })
+}
+
+/// Returns a problem for each mounted volume or path that the default backups leave out, until a user
+/// includes or declines it.
+#[must_use]
+pub fn find_unsaved_data_problems(state: &State) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    for UnsavedData { id, stack, text } in list_unsaved_data(state) {
+        let name = id.data.as_str();
+        // The end of scheduled backups is a problem of its own.
+        if state.volume(name).is_some_and(|volume| describe_ended_backups(state, volume).is_some()) {
+            continue;
+        }
+        let remedies = vec![advise("If it needs no backups:", &["volume", "dismiss", &id.to_string()])];
+        let title = format!("The data of {} gets no backups", id.data);
+        let problem = create_problem(Kind::NotSaved, name, Severity::Warning, title, &text, remedies);
+        problems.push(Problem { stack, ..problem });
+    }
+    problems
 }
 
 pub(crate) fn describe_last_backup(time: Option<Timestamp>, now: Timestamp) -> String {

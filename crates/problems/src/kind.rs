@@ -84,6 +84,7 @@ define_kinds! {
     CertificateFailing: "certificate-failing", Certificate;
     BackupFailing: "backup-failing", Volume;
     BackupOverdue: "backup-overdue", Volume;
+    NotSaved: "not-saved", Volume;
     StandbyBehind: "standby-behind", Volume;
     StandbyLimited: "standby-limited", Volume;
     FailedOver: "failed-over", Volume;
@@ -144,6 +145,8 @@ impl Kind {
     pub(crate) fn delay(self) -> Duration {
         match self {
             Kind::NoNode => Duration::from_secs(3),
+            // The node of a new task has yet to report its directories.
+            Kind::NotSaved => Duration::from_secs(3),
             Kind::ControllerUnreachable | Kind::NodesUnreached | Kind::ProxyFailing | Kind::CommitDelayed => {
                 Duration::from_secs(10)
             }
@@ -242,7 +245,7 @@ impl<'a> ProblemId<'a> {
         {
             return self.kind.make_subject(volume);
         }
-        if self.kind == Kind::DataMissing && self.name.starts_with('/') {
+        if matches!(self.kind, Kind::DataMissing | Kind::NotSaved) && self.name.starts_with('/') {
             return Subject::Path(self.name);
         }
         self.kind.make_subject(self.name)

@@ -219,7 +219,7 @@ Examples:
         #[arg(long)]
         force: bool,
     },
-    /// Hide a notice of wharf status about a volume or a path
+    /// Hide a notice about a volume or a path, or accept that it is not saved
     ///
     /// This changes no data. The notice returns if its cause ends and comes again.
     #[command(after_help = "\

@@ -57,7 +57,9 @@ volumes: {{db: {{}}, unused: {{}}, cache: {{x-wharf-backup: false}}}}
     let stand_in =
         names.lines().find(|name| name.starts_with("wiki_path.")).expect("it is listed").to_owned();
     let omitted = format!("not-saved:{title}");
-    let status = cluster.wait_for_output("status", &["wiki_db", "wiki_dir.uploads", &omitted]);
+    cluster.wait_for_exit("status", 1, &[&format!("wharf volume dismiss {omitted}")]);
+    cluster.run_line(&format!("volume dismiss {omitted}"));
+    let status = cluster.wait_for_output("status", &["wiki_db", "wiki_dir.uploads"]);
     assert!(!status.contains(&format!("not-saved:{films}")), "{status}");
     assert!(!status.contains("wiki_cache") && !status.contains("same disk"), "{status}");
     assert_eq!(cluster.run_line("volume backups wiki_db -o name"), "");

@@ -48,6 +48,8 @@ const CERTIFICATE_INTERVAL: Duration = Duration::from_secs(60);
 const PROGRAM_INTERVAL: Duration = Duration::from_secs(5);
 /// Time between two examinations of missing data, for which tasks and backups may cease to wait.
 const MISSING_DATA_INTERVAL: Duration = Duration::from_secs(2);
+/// Time between two examinations of the data without backups, which depends on tasks, permits and trust.
+const UNSAVED_DATA_INTERVAL: Duration = Duration::from_secs(5);
 /// Shortest observation from which the growth of a disk is extrapolated. A build or a restore can write for
 /// minutes, and would cause a false alarm with a shorter one.
 const MIN_TREND_SECONDS: u64 = 1800;
@@ -240,6 +242,7 @@ impl Examiner {
                 queue.add(part);
             }
             queue.add(Part::Certificates);
+            queue.add(Part::UnsavedData);
             self.unexamined = queue.len();
         }
     }
@@ -262,6 +265,16 @@ impl Examiner {
                 let problems = listed.iter().flat_map(find_certificate_problems).chain(of_records).collect();
                 let deadline = (!listed.is_empty()).then(|| now.plus(CERTIFICATE_INTERVAL));
                 Examination { problems, deadline, tasks: listed.len() }
+            }
+            Part::UnsavedData => {
+                state.find_default_backups()?;
+                // A silent cluster makes no backups, and says so.
+                let problems = if state.is_silent() {
+                    Vec::new()
+                } else {
+                    wharf_problems::find_unsaved_data_problems(state)
+                };
+                Examination { problems, deadline: Some(now.plus(UNSAVED_DATA_INTERVAL)), tasks: 0 }
             }
             Part::Node(id) => {
                 let mut problem = find_node_problem(&convert_node(state, state.node(*id)?));

@@ -26,6 +26,8 @@ pub(super) enum Part {
     Measurements,
     /// The certificates and the DNS records of host names.
     Certificates,
+    /// All data that the default backups leave out.
+    UnsavedData,
     Node(NodeId),
     Service(ServiceId),
     /// The services of a stack that belong together.
@@ -87,6 +89,9 @@ impl Queue {
     }
 
     fn add_event(&mut self, state: &State, event: &Event) {
+        if state.find_default_backups().is_some() && concerns_unsaved_data(event) {
+            self.add(Part::UnsavedData);
+        }
         match event {
             Event::ServiceCreated { id, .. }
             | Event::ServiceUpdated { id, .. }
@@ -311,4 +316,16 @@ impl Queue {
     pub(super) fn is_empty(&self) -> bool {
         self.order.is_empty()
     }
+}
+
+/// Returns whether an event is a usual cause or remedy of data without backups. A timer covers the others.
+fn concerns_unsaved_data(event: &Event) -> bool {
+    matches!(
+        event,
+        Event::NoticeDismissed { .. }
+            | Event::PathMeasured { .. }
+            | Event::StackUpdated { .. }
+            | Event::StackRemoved { .. }
+            | Event::VolumeRecorded { .. }
+    )
 }

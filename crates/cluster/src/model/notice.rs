@@ -16,7 +16,7 @@ pub enum NoticeKind {
     BoundToNode,
     /// Its written files were deleted while no service had them, and a service has started without them.
     StartedEmpty,
-    /// It has been written, and the cluster's default backups leave it out.
+    /// The cluster's default backups leave it out. Until its dismissal, it is listed as a problem.
     NotSaved,
     /// Its backups are on the disk that has the data.
     SameDisk,

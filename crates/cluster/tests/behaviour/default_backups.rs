@@ -15,7 +15,7 @@ use wharf_cluster::{
     model::{
         Author, BackupPolicy, BackupResult, DefaultBackups, Schedule, ServiceSpec, StackSpec, VolumeSpec,
     },
-    notices::{describe_ended_backups, list_notices},
+    notices::{describe_ended_backups, list_notices, list_unsaved_data},
     trust::TRUST_LABEL,
 };
 
@@ -68,7 +68,10 @@ fn record(world: &mut World, name: &str, id: Option<&str>) {
 
 pub(crate) fn describe_omissions(world: &World) -> String {
     let notices = list_notices(&world.state, &Rights::ADMIN, "").into_iter();
-    Vec::from_iter(notices.filter_map(|notice| Some(format!("{} {}", notice.id?, notice.text)))).join("\n")
+    let notices = notices.filter_map(|notice| Some(format!("{} {}", notice.id?, notice.text)));
+    let unsaved =
+        list_unsaved_data(&world.state).into_iter().map(|data| format!("{} {}", data.id, data.text));
+    Vec::from_iter(unsaved.chain(notices)).join("\n")
 }
 
 #[test]

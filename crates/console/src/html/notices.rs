@@ -18,7 +18,7 @@ const TERMINAL_HINTS: [&str; 2] = [" (see wharf backup --help)", " (see wharf vo
 /// Renders the notices. Those about data without a safe backup are open. The others are folded, because they
 /// may be intended.
 pub(crate) fn render_notices(notices: &[Notice], rights: &Rights) -> Markup {
-    let open_kinds = [NO_BACKUP, NoticeKind::NotSaved.name(), NoticeKind::SameDisk.name()];
+    let open_kinds = [NO_BACKUP, NoticeKind::SameDisk.name()];
     let (unsaved, others): (Vec<&Notice>, Vec<&Notice>) =
         notices.iter().partition(|notice| open_kinds.contains(&notice.kind.as_str()));
     html! {

@@ -141,6 +141,7 @@ fn describe_group(problem: &Problem) -> String {
         Some(Kind::CertificateFailing) => "certificates need attention",
         Some(Kind::BackupFailing) => "volumes have failing backups",
         Some(Kind::BackupOverdue) => "backups are overdue",
+        Some(Kind::NotSaved) => "volumes and paths get no backups",
         Some(Kind::NodeLost) => "nodes are lost",
         Some(Kind::DiskFilling) => "nodes have little disk space",
         _ => return format!("problems of the kind {}", problem.kind),

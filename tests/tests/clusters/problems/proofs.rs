@@ -54,7 +54,7 @@ pub(super) fn find_proof(kind: Kind) -> Proof {
         Kind::CertificateFailing => EndsIn("tests/tests/clusters/status.rs"),
         Kind::FailoverWaiting => EndsIn("tests/tests/clusters/standbys.rs"),
         Kind::StateBackupFailing => EndsIn("tests/tests/clusters/state_backups.rs"),
-        Kind::RepositoryUnusable => EndsIn("tests/tests/clusters/nightly_backups.rs"),
+        Kind::RepositoryUnusable | Kind::NotSaved => EndsIn("tests/tests/clusters/nightly_backups.rs"),
         Kind::NetworkSplit | Kind::PortsSplit => EndsIn("tests/tests/clusters/compose_placement.rs"),
         Kind::ClusterTimeWrong => EndsIn("controller/tests/cluster/clocks.rs"),
         Kind::RouteDown => EndsIn("tests/sim/tests/scripts/cases/remedy_taken_route_port.script"),
