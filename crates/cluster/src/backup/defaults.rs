@@ -5,14 +5,21 @@
 //! The backups of an admin's service outlast its later authors: they save no other volume or path, and a
 //! user still needs the permit to make, list or restore one.
 
-use super::{check_path_permit, host_paths::list_path_writers, legacy::list_path_homes};
+use super::{
+    check_path_permit,
+    host_paths::list_path_writers,
+    legacy::{covers_unwritten_paths, list_path_homes},
+};
 use crate::{
     access::{find_volume_owner, is_permitted, to_backup_privilege},
     ids::{NodeId, Timestamp},
-    model::{BackupPolicy, DataId, DefaultBackups, PREVIEW_MARK, RUN_STACK, Schedule, Service, Volume},
+    model::{
+        BackupPolicy, DataId, DefaultBackups, PREVIEW_MARK, RUN_STACK, Schedule, Service, Volume,
+        is_system_directory,
+    },
     state::State,
 };
-use std::sync::Arc;
+use std::{path::Path, sync::Arc};
 
 /// Usual times of the default backups, in UTC.
 pub const NIGHTLY_SCHEDULE: &str = "0 3 * * *";
@@ -30,6 +37,8 @@ pub(crate) enum Omission {
     Measured(NodeId),
     /// It is a host path that ties no slot to a node of the cluster.
     NoHome,
+    /// It is a path that its service only reads, or a single file.
+    Unwritten,
     /// The agent of this node cannot measure a host path.
     OldAgent(NodeId),
     /// Another volume has the name of the stand-in of a host path.
@@ -208,21 +217,25 @@ pub(crate) fn assess_coverage(state: &State, volume: &Volume) -> Coverage {
     } else {
         return Coverage::Covered;
     };
-    if may_be_written(state, volume) { Coverage::Omitted(omission) } else { Coverage::Unconcerned }
+    if may_have_data(state, volume) { Coverage::Omitted(omission) } else { Coverage::Unconcerned }
 }
 
 /// Returns whether a volume is meant to last, and a restore of the cluster needs it. That includes a mounted
-/// one that is still unwritten, because its services would wait for it. A directory of the node can be large
-/// without a write, so it counts only after one, or after a backup.
+/// one that is still unwritten, because its services would wait for it.
 fn is_worth_saving(state: &State, volume: &Volume) -> bool {
     let is_mounted = volume.data.is_used() && volume.spec.is_directory();
-    let is_needed = is_mounted || volume.backups.last_good.is_some() || may_be_written(state, volume);
+    let is_needed = is_mounted || volume.backups.last_good.is_some() || may_have_data(state, volume);
     let is_temporary = volume.spec.is_anonymous() || find_volume_owner(volume).contains(PREVIEW_MARK);
     is_needed && !is_temporary && !volume.removing
 }
 
-fn may_be_written(state: &State, volume: &Volume) -> bool {
+/// A directory of the node needs no write for that, because people put files there, too.
+fn may_have_data(state: &State, volume: &Volume) -> bool {
+    let is_mounted_path = volume.spec.directory.is_none()
+        && volume.data.is_used()
+        && volume.spec.find_node_path().is_some_and(|path| !is_system_directory(Path::new(path)));
     state.may_be_written(&DataId::Volume(volume.name.clone()))
+        || ((is_mounted_path || volume.backups.is_stand_in) && covers_unwritten_paths(state))
 }
 
 /// Returns the existing services that have written a volume. If there is none, as for an unwritten volume,

@@ -1,14 +1,20 @@
 //! Decides which host paths get the default backups.
 //!
-//! The leader has the node of a written path measure it. A small one gets a *stand-in*: a volume of its stack
+//! The leader has the node of each path measure it. A small one gets a *stand-in*: a volume of its stack
 //! with `o: bind` that no file declares. So it has the backups, restores and permits of such a volume, while
 //! the services keep their bind mounts.
 
-use super::{Coverage, Omission, assess_coverage, find_backup_policy, legacy::list_path_homes};
+use super::{
+    Coverage, Omission, assess_coverage, find_backup_policy,
+    legacy::{covers_unwritten_paths, list_path_homes},
+};
 use crate::{
     access::{Privilege, is_permitted, to_backup_privilege},
     ids::NodeId,
-    model::{BackupPolicy, DataId, DataRecord, PREVIEW_MARK, Service, Volume, expand::has_placeholder},
+    model::{
+        BackupPolicy, DataId, DataRecord, DirectoryEvidence, PREVIEW_MARK, Service, ServiceName, Volume,
+        expand::has_placeholder,
+    },
     state::State,
 };
 use std::{collections::BTreeSet, path::Path, sync::Arc};
@@ -84,11 +90,12 @@ pub fn list_paths_to_measure(state: &State) -> Vec<WrittenPath> {
     paths
 }
 
-/// Returns the paths that the default backups leave out, each with a writer and the reason. A stand-in speaks
+/// Returns the paths that the default backups leave out, each with a user and the reason. A stand-in speaks
 /// for itself.
 pub(crate) fn list_omitted_paths(state: &State) -> Vec<(Arc<str>, &Service, Omission)> {
-    let mut omitted = Vec::new();
-    for usage in list_usages(state) {
+    let usages = list_usages(state);
+    let mut omitted = list_unwritten_mounts(state, &usages);
+    for usage in usages {
         if usage.stand_in.is_some_and(|volume| assess_coverage(state, volume) != Coverage::Unconcerned) {
             continue;
         }
@@ -103,6 +110,73 @@ pub(crate) fn list_omitted_paths(state: &State) -> Vec<(Arc<str>, &Service, Omis
     omitted
 }
 
+/// Returns the mounted paths that tie no slot to a node, so that no node measures them. Global services are
+/// left out, because they read what belongs to each node.
+fn list_unwritten_mounts<'a>(
+    state: &'a State,
+    usages: &[Usage<'_>],
+) -> Vec<(Arc<str>, &'a Service, Omission)> {
+    let mut omitted = Vec::new();
+    if state.find_default_backups().is_none() || !covers_unwritten_paths(state) {
+        return omitted;
+    }
+    let saved = list_saved_directories(state);
+    let is_known = |path: &str| {
+        let of_volumes = saved.iter().filter_map(|volume| volume.spec.find_node_path());
+        of_volumes
+            .chain(usages.iter().map(|usage| &*usage.path))
+            .any(|outer| Path::new(path).starts_with(outer))
+    };
+    for service in state.services() {
+        let container = &service.spec.template.container;
+        let has_paths =
+            container.data_directories().chain(container.list_read_directories()).next().is_some();
+        if !has_paths || service.removing || service.is_run() || service.spec.mode.is_global() {
+            continue;
+        }
+        let mut present =
+            state.tasks_of(service.id).filter(|task| task.template_version == service.template_version);
+        let Some(task) = present.find(|task| task.status.has_started()) else { continue };
+        for mount in state.list_task_data(task) {
+            let DataId::Path(path) = mount.data else { continue };
+            let may_get_usage = mount.is_writable
+                && (has_varying_path(service)
+                    || !state.list_path_homes(&service.name.stack, &path).is_empty());
+            if !may_get_usage && !is_known(&path) {
+                omitted.push((path, &**service, Omission::Unwritten));
+            }
+        }
+    }
+    omitted
+}
+
+/// Returns the volumes with backups that mount a directory of a node.
+fn list_saved_directories(state: &State) -> Vec<&Arc<Volume>> {
+    let is_saved = |volume: &&Arc<Volume>| {
+        volume.spec.find_node_path().is_some() && find_backup_policy(state, volume).is_some()
+    };
+    state.volumes().filter(is_saved).collect()
+}
+
+/// Returns the services that have written a path, the latest first, each with its node. For an unwritten
+/// directory, these are the services that could write it: a person may have put files there.
+fn list_path_users<'a>(
+    state: &'a State,
+    path: &str,
+    record: &'a DataRecord,
+) -> Vec<(&'a ServiceName, NodeId)> {
+    if record.is_written() {
+        let writers = record.list_writers().iter().rev().filter(|writer| !writer.is_run());
+        return writers.map(|writer| (&writer.service, writer.node)).collect();
+    }
+    if !covers_unwritten_paths(state) {
+        return Vec::new();
+    }
+    let directories = state.list_directories_at(path).filter_map(|found| state.directory(&found.key));
+    let confirmed = directories.filter(|found| found.evidence == DirectoryEvidence::Confirmed);
+    confirmed.map(|found| (&found.key.service, found.node)).collect()
+}
+
 /// Returns the services of a stack that mount exactly this path for writing.
 pub(super) fn list_path_writers<'a>(state: &'a State, stack: &str, path: &str) -> Vec<&'a Arc<Service>> {
     let is_writer = |service: &&Arc<Service>| {
@@ -112,7 +186,7 @@ pub(super) fn list_path_writers<'a>(state: &'a State, stack: &str, path: &str) -
     state.services_of(stack).filter(is_writer).collect()
 }
 
-/// Use of a written path by one stack.
+/// Use of a writable path by one stack.
 struct Usage<'a> {
     stack: Arc<str>,
     path: Arc<str>,
@@ -121,33 +195,30 @@ struct Usage<'a> {
     stand_in: Option<&'a Volume>,
 }
 
-/// Returns the paths that services write, unless the backups of another volume contain them.
+/// Returns the paths that services can write, unless the backups of another volume contain them.
 fn list_usages(state: &State) -> Vec<Usage<'_>> {
     let mut usages = Vec::new();
     if state.find_default_backups().is_none() {
         return usages;
     }
-    let is_saved = |volume: &&Arc<Volume>| {
-        volume.spec.find_node_path().is_some() && find_backup_policy(state, volume).is_some()
-    };
-    let saved = Vec::from_iter(state.volumes().filter(is_saved));
-    for (data, record) in state.list_data().filter(|(_, record)| record.is_written()) {
+    let saved = list_saved_directories(state);
+    for (data, record) in state.list_data() {
         let DataId::Path(path) = data else { continue };
         let mut stacks = BTreeSet::new();
-        for writer in record.list_writers().iter().rev().filter(|writer| !writer.is_run()) {
-            let stack = &writer.service.stack;
+        for (service, node) in list_path_users(state, &path, record) {
+            let stack = &service.stack;
             if stack.contains(PREVIEW_MARK) || stacks.contains(stack) {
                 continue;
             }
             let mut writers = list_path_writers(state, stack, &path);
             if writers.is_empty() {
-                writers.extend(state.service_named(&writer.service).filter(|own| has_varying_path(own)));
+                writers.extend(state.service_named(service).filter(|own| has_varying_path(own)));
             }
             let stand_in = state.volume(&name_stand_in(stack, &path)).map(|volume| &**volume);
             let stand_in = stand_in.filter(|volume| volume.find_represented_path() == Some(&*path));
             let contains_path = |volume: &&Arc<Volume>| {
                 volume.spec.find_node_path().is_some_and(|outer| Path::new(&*path).starts_with(outer))
-                    && volume.data.is_on(writer.node)
+                    && volume.data.is_on(node)
                     && (!volume.backups.is_stand_in || volume.stack.as_ref() == Some(stack))
             };
             if writers.is_empty() || (stand_in.is_none() && saved.iter().any(contains_path)) {

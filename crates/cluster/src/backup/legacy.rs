@@ -46,3 +46,8 @@ pub(super) fn list_path_homes(state: &State, stack: &str, path: &str) -> BTreeSe
     }
     state.find_data(&DataId::parse(path)).into_iter().flat_map(DataRecord::list_homes).collect()
 }
+
+/// Returns whether the default backups are concerned with paths of nodes that no container has written.
+pub(super) fn covers_unwritten_paths(state: &State) -> bool {
+    state.level() >= Level::UNWRITTEN_PATH_BACKUPS
+}

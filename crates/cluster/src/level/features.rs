@@ -510,3 +510,9 @@ impl Level {
     /// A restart or a run that a user asks for takes the new contents of replaced secrets and configs.
     pub const REPLACED_FILES: Level = Level::TENTH;
 }
+
+/// Features of level 10 for host paths.
+impl Level {
+    /// The default backups save a mounted directory that no container has written, or name it.
+    pub const UNWRITTEN_PATH_BACKUPS: Level = Level::TENTH;
+}

@@ -24,7 +24,7 @@ pub(super) fn list(state: &State, users: &VolumeUsers<'_>) -> Vec<Finding> {
         let owner = writer.name.stack.to_string();
         let reason = explain_path_omission(state, &owner, &path, omission);
         let text = format!(
-            "the nightly backups leave out {}, which {} writes, because {reason}",
+            "the nightly backups leave out {}, which {} mounts, because {reason}",
             quote_word(&path),
             writer.name
         );
@@ -59,7 +59,7 @@ fn describe_omission(state: &State, volume: &Volume, omission: Omission) -> Stri
 fn explain_path_omission(state: &State, stack: &str, path: &str, omission: Omission) -> String {
     let reason = explain_omission(state, stack, path, omission);
     match omission {
-        Omission::Measured(_) | Omission::NoHome | Omission::NameTaken => {
+        Omission::Measured(_) | Omission::NoHome | Omission::Unwritten | Omission::NameTaken => {
             format!(
                 "{reason}; to include a directory, mount it as a volume with o: bind and x-wharf-backup: {{}}"
             )
@@ -86,6 +86,7 @@ fn explain_omission(state: &State, stack: &str, path: &str, omission: Omission) 
             record.and_then(|record| record.find_backup_omission(node)).unwrap_or_default().to_owned()
         }
         Omission::NoHome => "no replica has it as a directory on a node's own disk".to_owned(),
+        Omission::Unwritten => "it is mounted read-only, or is a single file".to_owned(),
         Omission::OldAgent(node) => format!("node {} needs an upgrade", state.node_name(node)),
         Omission::NameTaken => format!("another volume has the name {}", name_stand_in(stack, path)),
         Omission::SeveralNodes => "it has different data on several nodes".to_owned(),

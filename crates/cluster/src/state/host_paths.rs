@@ -31,7 +31,10 @@ pub(crate) enum PathKind {
 
 impl State {
     /// Returns the slots' directories that have exactly this normalized path.
-    fn list_directories_at<'a>(&'a self, path: &'a str) -> impl Iterator<Item = &'a Arc<SlotDirectory>> {
+    pub(crate) fn list_directories_at<'a>(
+        &'a self,
+        path: &'a str,
+    ) -> impl Iterator<Item = &'a Arc<SlotDirectory>> {
         let found = self.path_directories.range(create_first_entry(path)..);
         found.take_while(move |(other, _)| **other == *path).filter_map(|(_, key)| self.directory(key))
     }

@@ -9,7 +9,7 @@ use crate::{
 };
 use wharf_cluster::{
     backup::{find_stack_without_stand_in, has_other_writer, list_paths_to_measure, name_stand_in},
-    command::Command,
+    command::{Command, DirectoryReport},
     model::{Author, NodeDescription, ServiceSpec, VolumeSpec},
 };
 
@@ -17,6 +17,12 @@ const STAND_IN: &str = "shop_path.srv.db";
 
 /// Returns a cluster in which `db` has written its path on one of two nodes.
 fn start(db: ServiceSpec) -> World {
+    let mut world = start_unwritten(db);
+    write(&mut world, DB);
+    world
+}
+
+fn start_unwritten(db: ServiceSpec) -> World {
     let mut world = World::at_newest_level(2);
     for node in Vec::from_iter(world.state.nodes().cloned()) {
         let description = NodeDescription { keeps_points: true, ..(*node.description).clone() };
@@ -24,7 +30,6 @@ fn start(db: ServiceSpec) -> World {
     }
     set_repository(&mut world);
     apply(&mut world, db, None);
-    write(&mut world, DB);
     world
 }
 
@@ -65,6 +70,28 @@ fn a_path_is_saved_with_its_stack_while_it_is_small() {
     assert!(is_due(&mut world) && list_paths_to_measure(&world.state).len() == 1);
     world.request(Command::RemoveStack { stack: "shop".to_owned() }).unwrap();
     assert!(!is_due(&mut world));
+}
+
+#[test]
+fn a_directory_that_no_container_has_written_is_saved_or_named() {
+    let mut world = start_unwritten(create_service("db:1", PATH));
+    let task = world.running(DB).remove(0);
+    let reports = vec![DirectoryReport { task: task.id, path: PATH.into(), is_local: true }];
+    world.propose(Command::ReportDirectories { node: task.node.unwrap(), reports }).unwrap();
+    measure(&mut world, "");
+    assert!(is_due(&mut world));
+    assert_eq!(describe_omissions(&world), "");
+
+    for (source, is_named) in [(PATH, true), ("/etc/localtime", false), ("/srv/app.sock", false)] {
+        let mut reader = create_service("db:1", source);
+        reader.template.container.mounts[0].read_only = true;
+        let mut world = start_unwritten(reader);
+        let said = describe_omissions(&world);
+        assert_eq!(said.starts_with(&format!("not-saved:{source}")), is_named, "{said}");
+        let id = format!("not-saved:{source}").parse().unwrap();
+        assert_eq!(world.request(Command::DismissNotice { id }).is_ok(), is_named);
+        assert_eq!(describe_omissions(&world), "");
+    }
 }
 
 #[test]
