@@ -109,15 +109,15 @@ impl TaskAssignment {
         self.service.split_once('/').is_some_and(|(stack, _)| stack == RUN_STACK)
     }
 
-    /// Returns the task's volumes, and the paths of the node that it may write to. System directories and
-    /// sockets are no data.
+    /// Returns the task's volumes, and the paths of the node that it may write to. Paths of the operating
+    /// system and sockets are no data.
     pub(crate) fn list_data(&self) -> Vec<TaskData> {
         let mounts = self.container.iter().flat_map(|spec| &spec.mounts);
         let describe = |mount: &Mount| {
             let (id, storage) = match mount.volume_name() {
                 Some(name) => (DataId::Volume(name.into()), self.find_storage(name, mount)),
                 None => {
-                    let source = mount.data_directory().filter(|source| source.starts_with('/'))?;
+                    let source = mount.find_writable_directory().filter(|source| source.starts_with('/'))?;
                     (DataId::parse(source), Storage::NodePath(source.into()))
                 }
             };

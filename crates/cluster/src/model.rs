@@ -124,7 +124,9 @@ pub use deleted_volume::{
 };
 pub use dependency::{Condition, Dependency};
 pub use device::{DeviceRequest, NodeDevice, WHOLE_DEVICE, choose_devices};
-pub use directory::{DirectoryEvidence, DirectoryKey, SlotDirectory, is_system_directory};
+pub use directory::{
+    DirectoryEvidence, DirectoryKey, SlotDirectory, is_program_directory, is_system_directory,
+};
 pub use drain::Drain;
 pub use encrypted_values::{
     ENVIRONMENT_TARGET, decode_marked_values, encode_marked_values, format_mark, insert_marked_values,

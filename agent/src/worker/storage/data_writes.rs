@@ -16,12 +16,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use wharf_cluster::model::{DataFinding, DataId};
+use wharf_cluster::model::{DataFinding, DataId, is_program_directory};
 use wharf_files::mount_table::read_mounts;
 use wharf_image::rootfs::file_copy::FileHandle;
 
 use super::data_memory::identify_path;
-use super::directories::is_on_network;
+use super::directories::{is_on_network, is_on_own_disk};
 use super::image_directories::hash_files;
 use super::mounts::open_image_directory;
 use super::presence::{Memory, Precision, SlotUse};
@@ -206,7 +206,16 @@ impl Runner {
                     at: now(),
                 });
                 let is_start = moment == Moment::Start && !task.is_run();
+                let shared = worker.components.node_config.shared_dirs.clone();
+                let may_be_settings = matches!(data.id, DataId::Path(_)) && is_program_directory(path);
                 let examine = move |memory: &mut Memory| {
+                    // There, a write ties the slot to the node. Files and shared directories must not.
+                    let is_local = |mounts: Vec<_>| {
+                        is_on_own_disk(&examination.source, &mounts, &shared, /* counts_file */ false)
+                    };
+                    if may_be_settings && !read_mounts("self").is_ok_and(is_local) {
+                        return (Some(Baseline::default()), false);
+                    }
                     memory.path.clone_from(&examination.source);
                     if let Some(slot_use) = slot_use {
                         memory.add_use(slot_use);

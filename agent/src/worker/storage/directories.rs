@@ -58,7 +58,7 @@ impl Worker {
     /// `used_directories`. Does nothing if the task has been examined before.
     pub(in crate::worker) fn record_directories(self: &Arc<Self>, task: &TaskAssignment) {
         let Ok(spec) = &task.container else { return };
-        let sources: Vec<String> = spec.data_directories().map(str::to_owned).collect();
+        let sources: Vec<String> = spec.list_writable_directories().map(str::to_owned).collect();
         // Slot 0 is the task of a global service. It never continues on another node, so its directories do
         // not matter.
         if sources.is_empty() || task.slot == 0 || self.directories.borrow().contains_key(&task.id) {
@@ -98,7 +98,12 @@ impl Worker {
 
 /// Returns whether a path is a directory with files that only this node has. `shared` are directories that
 /// have the same files on every node. With `counts_file`, the path can also be a file.
-fn is_on_own_disk(path: &Path, mounts: &[MountEntry], shared: &[PathBuf], counts_file: bool) -> bool {
+pub(super) fn is_on_own_disk(
+    path: &Path,
+    mounts: &[MountEntry],
+    shared: &[PathBuf],
+    counts_file: bool,
+) -> bool {
     let is_shared =
         |path: &Path| shared.iter().any(|root| path.starts_with(root)) || is_on_network(path, mounts);
     // The path is checked before its links are resolved, too, because resolving would access a file server

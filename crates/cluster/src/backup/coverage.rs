@@ -130,7 +130,12 @@ fn list_bind_mounts(state: &State, is_shown: &dyn Fn(&str) -> bool) -> Vec<Strin
     for stack in state.stacks().filter(|stack| is_shown(stack.name.as_str())) {
         for key in state.directories_of_stack(&stack.name) {
             let is_mounted = state.service_named(&key.service).is_some_and(|service| {
-                service.spec.template.container.data_directories().any(|source| *source == *key.source)
+                service
+                    .spec
+                    .template
+                    .container
+                    .list_writable_directories()
+                    .any(|source| *source == *key.source)
             });
             let Some(directory) = state.directory(key) else { continue };
             let path = state.directory_path(directory);

@@ -15,7 +15,7 @@ use crate::{
     ids::{NodeId, Timestamp},
     model::{
         BackupPolicy, DataId, DefaultBackups, PREVIEW_MARK, RUN_STACK, Schedule, Service, Volume,
-        is_system_directory,
+        is_program_directory, is_system_directory,
     },
     state::State,
 };
@@ -233,7 +233,11 @@ fn is_worth_saving(state: &State, volume: &Volume) -> bool {
 fn may_have_data(state: &State, volume: &Volume) -> bool {
     let is_mounted_path = volume.spec.directory.is_none()
         && volume.data.is_used()
-        && volume.spec.find_node_path().is_some_and(|path| !is_system_directory(Path::new(path)));
+        && volume
+            .spec
+            .find_node_path()
+            .map(Path::new)
+            .is_some_and(|path| !is_system_directory(path) || is_program_directory(path));
     state.may_be_written(&DataId::Volume(volume.name.clone()))
         || ((is_mounted_path || volume.backups.is_stand_in) && covers_unwritten_paths(state))
 }

@@ -69,7 +69,7 @@ pub fn find_stack_without_stand_in(state: &State, name: &str) -> Option<Arc<str>
     }
     for service in state.services() {
         let stack = &service.name.stack;
-        for path in service.spec.template.container.data_directories() {
+        for path in service.spec.template.container.list_writable_directories() {
             if name_stand_in(stack, path) == name {
                 return Some(Arc::clone(stack));
             }
@@ -180,7 +180,7 @@ fn list_path_users<'a>(
 /// Returns the services of a stack that mount exactly this path for writing.
 pub(super) fn list_path_writers<'a>(state: &'a State, stack: &str, path: &str) -> Vec<&'a Arc<Service>> {
     let is_writer = |service: &&Arc<Service>| {
-        let mut sources = service.spec.template.container.data_directories();
+        let mut sources = service.spec.template.container.list_writable_directories();
         !service.removing && sources.any(|source| Path::new(source) == Path::new(path))
     };
     state.services_of(stack).filter(is_writer).collect()

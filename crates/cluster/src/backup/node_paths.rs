@@ -74,7 +74,7 @@ pub fn has_other_writer(state: &State, volume: &Volume, node: NodeId, restored: 
         let Some(template) = state.template_of(task) else { return false };
         let names = state.volumes_of(task);
         let devices = names.iter().filter_map(|name| state.volume(name)?.spec.find_node_path());
-        let mut sources = template.container.data_directories().chain(devices);
+        let mut sources = template.container.list_writable_directories().chain(devices);
         let is_stopped = names.iter().any(|name| restored.iter().any(|other| **name == **other))
             || restored
                 .iter()

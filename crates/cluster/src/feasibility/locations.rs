@@ -119,7 +119,7 @@ impl<'a> Locations<'a> {
     /// Rejects a task whose host path is being copied or restored.
     pub(super) fn check_held_paths(&self, candidate: Candidate<'_>) -> Result<(), Reason> {
         let (state, container) = (self.state, &candidate.template.container);
-        if container.data_directories().chain(container.list_read_directories()).next().is_none() {
+        if container.list_mounted_directories().next().is_none() {
             return Ok(());
         }
         let Some(service) = state.service(candidate.service) else { return Ok(()) };

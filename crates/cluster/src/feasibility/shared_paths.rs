@@ -391,7 +391,11 @@ impl State {
         let mut paths = StackPaths::new();
         for directory in self.directories_of_stack(stack).filter_map(|key| self.directory(key)) {
             let is_used = self.service_named(&directory.key.service).is_some_and(|user| {
-                user.spec.template.container.data_directories().any(|source| *source == *directory.key.source)
+                user.spec
+                    .template
+                    .container
+                    .list_writable_directories()
+                    .any(|source| *source == *directory.key.source)
             });
             if is_used && directory.evidence == DirectoryEvidence::Confirmed {
                 add_user(paths.entry(directory.key.source.clone()).or_default(), directory.clone());

@@ -515,4 +515,6 @@ impl Level {
 impl Level {
     /// The default backups save a mounted directory that no container has written, or name it.
     pub const UNWRITTEN_PATH_BACKUPS: Level = Level::TENTH;
+    /// A directory below `/etc` or `/usr` is data once a container has written it.
+    pub const PROGRAM_DIRECTORIES: Level = Level::TENTH;
 }

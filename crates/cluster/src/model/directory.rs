@@ -1,8 +1,8 @@
 //! Records which node has the data of a *host path*: the source of a writable bind mount.
 //!
 //! If a task writes to `/srv/db` on one node, its successor must not start with an empty `/srv/db` on another
-//! node. So the state ties each such path of a slot to a node (`SlotDirectory`). System paths such as `/etc`
-//! are exempt.
+//! node. So the state ties each such path of a slot to a node (`SlotDirectory`). System paths such as `/run`
+//! are exempt. A directory below `/etc` or `/usr` is exempt until a container has written it.
 
 use super::{ContainerSpec, Mount, MountKind, ServiceName, expand::names_task};
 use crate::ids::NodeId;
@@ -18,7 +18,45 @@ const SYSTEM_DIRECTORIES: [&str; 13] = [
 /// belong to a task.
 const SHARED_ROOTS: [&str; 4] = ["/", "/tmp", "/var/log", "/var/tmp"];
 
-/// Returns whether a path belongs to the node, so that it has no data of a task.
+/// System directories below which programs have directories of their own.
+const PROGRAM_ROOTS: [&str; 6] = ["/etc", "/etc/ssl", "/usr", "/usr/local", "/usr/local/share", "/usr/share"];
+/// Parts of these that the operating system maintains. Its updates would look like writes of a container.
+const MAINTAINED_PATHS: [&str; 23] = [
+    "/etc/alternatives",
+    "/etc/ca-certificates",
+    "/etc/group",
+    "/etc/hostname",
+    "/etc/hosts",
+    "/etc/localtime",
+    "/etc/machine-id",
+    "/etc/os-release",
+    "/etc/passwd",
+    "/etc/pki",
+    "/etc/resolv.conf",
+    "/etc/ssl/certs",
+    "/etc/timezone",
+    "/usr/bin",
+    "/usr/include",
+    "/usr/lib",
+    "/usr/lib64",
+    "/usr/libexec",
+    "/usr/local/bin",
+    "/usr/sbin",
+    "/usr/share/ca-certificates",
+    "/usr/share/fonts",
+    "/usr/share/zoneinfo",
+];
+
+/// Returns whether a path in a system directory may be a program's own, such as `/etc/letsencrypt`. It
+/// becomes data when a container writes it.
+#[must_use]
+pub fn is_program_directory(path: &Path) -> bool {
+    PROGRAM_ROOTS.iter().any(|root| path.starts_with(root))
+        && !PROGRAM_ROOTS.iter().any(|root| path == Path::new(root))
+        && !MAINTAINED_PATHS.iter().any(|maintained| path.starts_with(maintained))
+}
+
+/// Returns whether a path belongs to the node, unless it is a written [`is_program_directory`].
 #[must_use]
 pub fn is_system_directory(path: &Path) -> bool {
     SYSTEM_DIRECTORIES.iter().any(|root| path.starts_with(root))
@@ -89,6 +127,20 @@ impl Mount {
         if self.holds_writable_data() { self.find_possible_data() } else { None }
     }
 
+    /// Like [`Mount::data_directory`], and also returns a directory that only a write makes data.
+    #[must_use]
+    pub fn find_writable_directory(&self) -> Option<&str> {
+        if self.holds_writable_data() { self.find_mounted_directory() } else { None }
+    }
+
+    fn find_mounted_directory(&self) -> Option<&str> {
+        let MountKind::Bind { source, .. } = &self.kind else { return None };
+        if is_program_directory(Path::new(source)) && !names_task(source) {
+            return Some(source.as_str());
+        }
+        self.find_possible_data()
+    }
+
     /// Returns the source of a bind mount, unless it is a system directory or differs for each task.
     fn find_possible_data(&self) -> Option<&str> {
         let MountKind::Bind { source, .. } = &self.kind else { return None };
@@ -102,6 +154,18 @@ impl ContainerSpec {
     /// Returns the sources of bind mounts that may contain data of the task.
     pub fn data_directories(&self) -> impl Iterator<Item = &str> {
         self.mounts.iter().filter_map(Mount::data_directory)
+    }
+
+    /// Like [`ContainerSpec::data_directories`], and also returns those that only a write makes data.
+    pub fn list_writable_directories(&self) -> impl Iterator<Item = &str> {
+        self.mounts.iter().filter_map(Mount::find_writable_directory)
+    }
+
+    /// Like [`ContainerSpec::list_writable_directories`], and also returns the read-only ones.
+    pub(crate) fn list_mounted_directories(&self) -> impl Iterator<Item = &str> {
+        let read =
+            self.mounts.iter().filter(|mount| mount.read_only).filter_map(Mount::find_mounted_directory);
+        self.list_writable_directories().chain(read)
     }
 
     /// Returns the sources of read-only bind mounts that may contain data of another task.

@@ -250,7 +250,7 @@ fn explain_directories(before: &State, after: &State, service: &Service) -> Opti
         };
         task.is_wanted()
             && task.node.is_some()
-            && template.container.data_directories().any(|source| *source == *key.source)
+            && template.container.list_writable_directories().any(|source| *source == *key.source)
             && before.directory(&DirectoryKey { slot, ..key.clone() }).is_none()
     };
     if before.tasks_of(service.id).any(has_no_directory) {

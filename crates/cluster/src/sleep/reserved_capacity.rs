@@ -121,8 +121,8 @@ fn find_data_node(state: &State, service: &Service) -> Option<NodeId> {
     });
     of_volume.or_else(|| {
         let mut directories = state.directories_of(&service.name, 1);
-        let used =
-            directories.find(|found| container.data_directories().any(|source| *source == *found.key.source));
+        let used = directories
+            .find(|found| container.list_writable_directories().any(|source| *source == *found.key.source));
         used.map(|directory| directory.node)
     })
 }

@@ -10,6 +10,7 @@ use crate::{
         ContainerSpec, DataId, DataMount, DataRecord, ImageMount, Mode, Mount, MountKind, Node, Service,
         ServiceName, ServiceSpec, Slot, Task, Volume,
         expand::{self, TaskContext},
+        is_program_directory,
     },
 };
 use std::{
@@ -35,7 +36,11 @@ impl State {
         };
         if let Some(existing) = self.service_named(service) {
             let context = TaskContext::new(existing, slot, node);
-            return list_mounts(container, &context, existing.list_image_volumes(container, slot));
+            return self.select_data(list_mounts(
+                container,
+                &context,
+                existing.list_image_volumes(container, slot),
+            ));
         }
         let labels = BTreeMap::new();
         let context = TaskContext {
@@ -47,11 +52,28 @@ impl State {
             task: None,
         };
         let left = self.list_image_mounts_of(service);
-        list_mounts(
+        self.select_data(list_mounts(
             container,
             &context,
             left.filter(|(_, mount)| mount.slot == slot && mount.applies_to(container)),
-        )
+        ))
+    }
+
+    fn select_data(&self, mut mounts: Vec<DataMount>) -> Vec<DataMount> {
+        mounts.retain(|mount| !self.awaits_first_write(mount.data.as_str()));
+        mounts
+    }
+
+    /// Returns whether a path is no data only because no container has written it.
+    pub(crate) fn awaits_first_write(&self, path: &str) -> bool {
+        is_program_directory(Path::new(path))
+            && !(self.records_program_directories()
+                && self.find_data(&DataId::parse(path)).is_some_and(DataRecord::is_written))
+    }
+
+    /// Returns whether a write makes a directory below `/etc` or `/usr` data.
+    pub(crate) fn records_program_directories(&self) -> bool {
+        self.level() >= Level::PROGRAM_DIRECTORIES
     }
 
     /// Returns the data that a service can write with `spec`, each with its path in the container. The slots
@@ -82,6 +104,11 @@ impl State {
     /// Returns the data that a task mounts.
     #[must_use]
     pub fn list_task_data(&self, task: &Task) -> Vec<DataMount> {
+        self.select_data(self.list_possible_task_data(task))
+    }
+
+    /// Like [`State::list_task_data`], and also returns the paths that only a write makes data.
+    pub(crate) fn list_possible_task_data(&self, task: &Task) -> Vec<DataMount> {
         let (Some(service), Some(template)) = (self.service(task.service), self.template_of(task)) else {
             return Vec::new();
         };
@@ -178,7 +205,7 @@ impl State {
 
     fn may_volume_be_written(&self, volume: &Volume) -> bool {
         let record = &volume.data;
-        if !volume.spec.can_hold_data() {
+        if !volume.spec.can_hold_data() && !volume.backups.is_stand_in {
             return false;
         }
         if record.is_written() || record.is_awaited() || volume.found || volume.csi.is_some() {
@@ -287,7 +314,7 @@ fn find_mounted_data(mount: &Mount) -> Option<DataId> {
     }
     // A read-only mount reads data if the same mount could write some.
     let writable = Mount { read_only: false, ..mount.clone() };
-    writable.data_directory().filter(|source| source.starts_with('/')).map(DataId::parse)
+    writable.find_writable_directory().filter(|source| source.starts_with('/')).map(DataId::parse)
 }
 
 fn find_subpath(mount: &Mount) -> Option<&str> {

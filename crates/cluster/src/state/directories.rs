@@ -102,9 +102,10 @@ impl State {
         // A one-off can have further mounts, which do not concern the service.
         let is_of_service = |source: &&str| {
             service.id == candidate.service
-                || service.spec.template.container.data_directories().any(|own| own == *source)
+                || service.spec.template.container.list_writable_directories().any(|own| own == *source)
         };
-        let sources = candidate.template.container.data_directories().filter(is_of_service);
+        let sources = candidate.template.container.list_writable_directories().filter(is_of_service);
+        let sources = sources.filter(|source| !self.awaits_first_write(source));
         let key = |source: &str| DirectoryKey { service: service.name.clone(), slot, source: source.into() };
         sources.map(key).collect()
     }
@@ -115,7 +116,9 @@ impl State {
         let volumes = container.volume_names().filter_map(move |name| self.volume(name));
         let is_supported = self.level() >= Level::NODE_PATH_BACKUPS;
         let unplaced = volumes.filter(move |volume| is_supported && !volume.data.has_home());
-        container.data_directories().chain(unplaced.filter_map(|volume| volume.spec.find_node_path()))
+        container
+            .list_writable_directories()
+            .chain(unplaced.filter_map(|volume| volume.spec.find_node_path()))
     }
 
     /// Rejects a node without the data of the candidate's bind mounts, if another node has this data.

@@ -81,7 +81,8 @@ impl State {
     /// Returns whether a service of this name can write to `source`, now or with its next task.
     pub(crate) fn is_writing_path(&self, service: &ServiceName, source: &str) -> bool {
         let Some(service) = self.service_named(service) else { return false };
-        let mounts = |container: &ContainerSpec| container.data_directories().any(|own| own == source);
+        let mounts =
+            |container: &ContainerSpec| container.list_writable_directories().any(|own| own == source);
         mounts(&service.spec.template.container)
             || self.is_using(service, |template| mounts(&template.container))
     }
@@ -180,7 +181,7 @@ impl State {
     ) -> Vec<Arc<SlotDirectory>> {
         let mut former = Vec::new();
         for directory in self.directories_of(&key.service, key.slot) {
-            if container.data_directories().any(|source| *source == *directory.key.source) {
+            if container.list_writable_directories().any(|source| *source == *directory.key.source) {
                 return Vec::new();
             }
             if directory.evidence == DirectoryEvidence::Confirmed {

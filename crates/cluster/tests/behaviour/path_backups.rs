@@ -95,6 +95,28 @@ fn a_directory_that_no_container_has_written_is_saved_or_named() {
 }
 
 #[test]
+fn a_write_makes_a_directory_below_etc_data() {
+    let cases = [("/etc/pihole", true), ("/usr/local/app", true), ("/etc/ssl/certs", false), ("/etc", false)];
+    for (source, is_data) in cases {
+        let mut world = start_unwritten(create_service("db:1", source));
+        let node = world.running(DB)[0].node.unwrap();
+        assert_eq!(world.state.directories_on(node).count(), 0, "{source}");
+        write(&mut world, DB);
+        let (stack, path) = ("shop".to_owned(), source.to_owned());
+        world.propose(Command::RecordPathMeasurement { stack, path, node, omission: String::new() }).unwrap();
+        world.run_for(DAY);
+        world.recreate_replica();
+        assert_eq!(list_due(&world).concat().contains("shop_path."), is_data, "{source}");
+        assert_eq!(describe_omissions(&world), "");
+
+        world.lose_node(node);
+        world.run_for(60_000);
+        let is_elsewhere = world.running(DB).iter().any(|task| task.node != Some(node));
+        assert_eq!(is_elsewhere, !is_data, "{source}");
+    }
+}
+
+#[test]
 fn a_path_needs_both_permits_and_a_trusted_node() {
     let mut world = start(ServiceSpec { author: Author::User(Vec::new()), ..create_service("db:1", PATH) });
     for (permits, lacking) in [(&[][..], "backup:cluster"), (&["backup:cluster"][..], "bind:/srv/db")] {

@@ -1,18 +1,19 @@
 //! Effects of what nodes find at the mounts of their tasks.
 //!
 //! A node chooses only the finding for each mount. Data, service, path and image follow from its task, and no
-//! finding places data or undoes a known write. So a node can only say what it could also make true.
+//! finding undoes a known write. Only the write to a directory below `/etc` or `/usr` places data, on the
+//! task's own node. So a node can only say what it could also make true.
 
 use crate::{
     command::TaskReport,
     event::Event,
     model::{
-        DataFinding, DataId, DataMount, DataObservation, DataRecord, DataWriter, DesiredState, Service, Task,
-        TaskState,
+        DataFinding, DataId, DataMount, DataObservation, DataRecord, DataWriter, DesiredState,
+        DirectoryEvidence, DirectoryKey, Service, Slot, Task, TaskState, is_program_directory,
     },
     state::State,
 };
-use std::{borrow::Cow, collections::BTreeMap};
+use std::{borrow::Cow, collections::BTreeMap, path::Path};
 
 /// Records as the earlier reports of a command leave them.
 type Records<'a> = BTreeMap<DataId, Cow<'a, DataRecord>>;
@@ -43,7 +44,9 @@ fn derive_events<'a>(state: &'a State, report: &TaskReport, records: &mut Record
     let Some(task) = state.task(report.task) else { return events };
     let Some(service) = state.service(task.service) else { return events };
     let reporter = Reporter { state, service, task, report };
-    for mount in state.list_task_data(task).into_iter().filter(|mount| reporter.may_speak_about(mount)) {
+    for mount in
+        state.list_possible_task_data(task).into_iter().filter(|mount| reporter.may_speak_about(mount))
+    {
         let record = records
             .entry(mount.data.clone())
             .or_insert_with(|| state.find_data(&mount.data).map_or_else(Cow::default, Cow::Borrowed));
@@ -53,6 +56,9 @@ fn derive_events<'a>(state: &'a State, report: &TaskReport, records: &mut Record
             changed.observe(report.node, &observation);
             if changed != **record {
                 *record = Cow::Owned(changed);
+                if matches!(observation, DataObservation::Writer { is_written: true, .. }) {
+                    events.extend(reporter.tie_program_directory(&mount));
+                }
                 events.push(Event::DataObserved { data: mount.data.clone(), node: report.node, observation });
             }
         }
@@ -71,6 +77,11 @@ struct Reporter<'a> {
 impl Reporter<'_> {
     /// Returns whether the mount has the data of its record, and not another copy.
     fn may_speak_about(&self, mount: &DataMount) -> bool {
+        if self.state.awaits_first_write(mount.data.as_str()) {
+            return self.state.records_program_directories()
+                && matches!(self.task.slot, Slot::Replica(_))
+                && self.find_finding(mount) == Some(DataFinding::Written);
+        }
         let DataId::Volume(name) = &mount.data else { return true };
         let Some(volume) = self.state.volume(name) else { return false };
         // A node that only reads shared storage must not be able to stop its backups.
@@ -80,6 +91,22 @@ impl Reporter<'_> {
             !volume.data.has_home() || volume.data.is_on(self.report.node)
         };
         has_data && !volume.removing && volume.spec.can_hold_data()
+    }
+
+    /// Ties the slot to the node on which it has written a directory that its placement has not reserved.
+    fn tie_program_directory(&self, written: &DataMount) -> Option<Event> {
+        let Slot::Replica(slot) = self.task.slot else { return None };
+        if self.service.is_run() || !is_program_directory(Path::new(written.data.as_str())) {
+            return None;
+        }
+        let mounts = &self.state.template_of(self.task)?.container.mounts;
+        let source =
+            mounts.iter().find(|mount| *mount.target == *written.target)?.find_writable_directory()?;
+        let key = DirectoryKey { service: self.service.name.clone(), slot, source: source.into() };
+        if self.state.directory(&key).is_some() {
+            return None;
+        }
+        Some(Event::DirectoryAssigned { key, node: self.report.node, evidence: DirectoryEvidence::Confirmed })
     }
 
     fn find_finding(&self, mount: &DataMount) -> Option<DataFinding> {

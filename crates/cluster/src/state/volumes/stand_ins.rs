@@ -17,7 +17,7 @@ impl Volume {
     /// Returns whether the volume stands in for a bind mount that a service has with `container`.
     pub(crate) fn stands_in_for(&self, service: &ServiceName, container: &ContainerSpec) -> bool {
         let Some(path) = self.find_represented_path() else { return false };
-        let mut sources = container.data_directories().chain(container.list_read_directories());
+        let mut sources = container.list_mounted_directories();
         self.stack.as_ref() == Some(&service.stack) && sources.any(|own| Path::new(own).starts_with(path))
     }
 }
@@ -59,7 +59,7 @@ impl State {
             return false;
         };
         let container = &template.container;
-        container.data_directories().chain(container.list_read_directories()).next().is_some()
+        container.list_mounted_directories().next().is_some()
             && self.list_held_stand_ins().any(|volume| volume.stands_in_for(&service.name, container))
     }
 }
