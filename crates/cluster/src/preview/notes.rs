@@ -296,9 +296,8 @@ fn explain_image_volume(after: &State, service: &Service) -> Option<String> {
 #[must_use]
 pub fn describe_image_volume(path: &str) -> String {
     format!(
-        "its image declares a volume at {path}, so the task stays on its node once it has written there; to back \
-         that data up, mount a named volume with x-wharf-backup there before the first write; if it is only a \
-         cache, list the path in x-wharf-disposable"
+        "its image declares a volume at {path}, so the task stays on its node once it has written there; \
+         if it is only a cache, list the path in x-wharf-disposable"
     )
 }
 
