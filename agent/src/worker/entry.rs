@@ -31,6 +31,19 @@ impl Assignment {
     }
 }
 
+/// Whether the own files of a task may be why it is unhealthy, as a stale lock can be. A new agent process
+/// knows of no suspicion, so it keeps the files.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum FileSuspicion {
+    None,
+    /// The task was healthy, and was stopped as unhealthy.
+    Raised,
+    /// The task has the files of such a predecessor.
+    Inherited,
+    /// With these files, it has never become healthy.
+    Confirmed,
+}
+
 /// State of the worker for one task.
 pub(super) struct TaskEntry {
     pub(super) assignment: watch::Sender<Assignment>,
@@ -44,6 +57,7 @@ pub(super) struct TaskEntry {
     pub(super) writer: Option<SlotWriter>,
     /// Set from the task's preparation until its clean-up: no other task may take its root filesystem then.
     pub(super) uses_root: bool,
+    pub(super) file_suspicion: FileSuspicion,
     /// Set while the task waits for the services that it depends on.
     pub(super) awaits_dependencies: bool,
     /// Present while the task has no runner. `runner::start_if_idle` takes it.
@@ -77,6 +91,7 @@ impl TaskEntry {
             log_readers: watch::Sender::default(),
             writer: None,
             uses_root: observed.has_leftovers,
+            file_suspicion: FileSuspicion::None,
             awaits_dependencies: false,
             clients: Clients::new(observed.container == ObservedContainer::Running),
             idle: Some(IdleTask { observed, started, is_new: false, requests: receiver }),

@@ -11,7 +11,7 @@ use wharf_tests::{Cluster, Options, TaskView, busybox_rootfs, import_busybox, wa
 const APP: &str = "own/app";
 
 /// Returns a stack whose service counts its starts in its root filesystem. It crashes once for each
-/// `/tmp/crash`, and is unhealthy while `/tmp/sick` exists. `mounts` are its volumes.
+/// `/tmp/crash`, and is unhealthy while `/tmp/sick` or `/dev/sick` exists. `mounts` are its volumes.
 fn create_stack(image: &str, version: u32, mounts: &str) -> String {
     format!(
         r#"name: own
@@ -22,11 +22,11 @@ services:
     environment: {{ VERSION: "{version}" }}
     command: [sh, -c, "echo start >>/starts; until rm /tmp/crash 2>/dev/null; do sleep 0.2; done; exit 1"]
     healthcheck:
-      test: [CMD, sh, -c, "test -s /starts && test ! -e /tmp/sick"]
+      test: [CMD, sh, -c, "test -s /starts && test ! -e /tmp/sick && test ! -e /dev/sick"]
       interval: 500ms
       timeout: 30s
       retries: 2
-      start_period: 60s
+      start_period: 25s
       start_interval: 200ms
     restart: always
     stop_grace_period: 1s
@@ -160,8 +160,13 @@ fn check_own_files(cluster: &mut Cluster, image: &str) {
     cluster.restore_power(0);
     let task = expect_starts(cluster, Some(&task), 4);
 
+    // Each container has a new `/dev`, so this cause passes.
+    cluster.run(&["exec", "own/app.1", "touch", "/dev/sick"]);
+    let task = expect_starts(cluster, Some(&task), 5);
     cluster.run(&["exec", "own/app.1", "touch", "/tmp/sick"]);
     let task = expect_starts(cluster, Some(&task), 1);
+    let read_status = || String::from_utf8_lossy(&cluster.run(&["status"]).stdout).into_owned();
+    wait_for("status names the files", 60, || read_status().contains("kept/own_app.1-").then_some(()));
     cluster.apply(&create_stack(image, 2, ""));
     expect_starts(cluster, Some(&task), 1);
 }

@@ -18,11 +18,13 @@ use wharf_cluster::model::{ContainerHealth, PublishedPort, TaskState, TaskStatus
 use wharf_runtime::api::{ContainerRuntime, RuntimeError, Started, StopSignal};
 
 use super::listening::wait_until_listening;
+use super::own_files::FILE_TRIAL;
 use crate::tasks::health::HealthMonitor;
 use crate::tasks::next_step::ObservedContainer;
 use crate::tasks::oom_kills::OomKills;
 use crate::tasks::task::{Status, to_timestamp};
 use crate::worker::FailureCause;
+use crate::worker::entry::FileSuspicion;
 use crate::worker::exit::join_messages;
 use crate::worker::networks::NetworkState;
 use crate::worker::ordering::shutdown::SHUTDOWN_REASON;
@@ -167,7 +169,12 @@ impl Runner {
             watch::channel(HealthReport { health: ContainerHealth::Starting, failure: String::new() });
         let is_standalone = self.record.is_some();
         let health_assignment = self.assignment.clone();
+        let monitored_since = Instant::now();
+        let tries_files = self.worker.find_file_suspicion(self.id) == FileSuspicion::Inherited;
         let survives_start = move || {
+            if tries_files {
+                return monitored_since.elapsed() < FILE_TRIAL;
+            }
             health_assignment.borrow().task.as_ref().is_some_and(|task| task.survives_unhealthy_start)
         };
         let worker = self.worker.clone();
@@ -188,7 +195,6 @@ impl Runner {
         let mut unhealthy =
             pin!(run_health_checks(health_monitor, is_standalone, survives_start, health_sender));
         let has_data = self.has_data_to_examine();
-        let monitored_since = Instant::now();
         let mut examination = pin!(tokio::time::sleep(MIN_EXAMINATION_PAUSE));
         let mut listening = pin!(listening);
         let mut exit = pin!(runtime.wait(&id));
@@ -209,6 +215,7 @@ impl Runner {
                     }
                     reason = &mut unhealthy => {
                         tracing::warn!(task = %self.id, reason, "stopping an unhealthy container");
+                        self.suspect_files();
                         self.set_failure(reason, FailureCause::Unhealthy);
                         return self.stop().await;
                     }

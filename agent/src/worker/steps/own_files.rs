@@ -4,7 +4,10 @@
 //! The controllers say which tasks keep their files, and from which *predecessors* a task takes them. A kept
 //! root filesystem stays mounted under the id of its ended task. It is deleted when that task is no longer
 //! assigned, or when a later task of the slot has started without it. The handover is one rename, so nothing
-//! else has to be stored. Only files that were adopted from Docker are set aside before any deletion.
+//! else has to be stored. Files that were adopted from Docker are set aside before any deletion.
+//!
+//! An unhealthy task passes its files on, too. If they are the cause, its successor never becomes healthy.
+//! The node then sets them aside, so that the next task starts with those of the image.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -21,11 +24,16 @@ use crate::host::disk::fills_disk;
 use crate::images::ImageError;
 use crate::tasks::task::{Status, TaskAssignment};
 use crate::worker::Worker;
+use crate::worker::entry::FileSuspicion;
 use crate::worker::preparation_failure::PreparationFailure;
 use crate::worker::runner::Runner;
 
 /// Time after which a task reports that it waits. The usual wait for a clean-up is much shorter.
 const SILENT_WAIT: Duration = Duration::from_secs(1);
+
+/// Shortest time for which a task tries the files of an unhealthy predecessor. A brief outage of a database
+/// must not count against them.
+pub(super) const FILE_TRIAL: Duration = Duration::from_secs(30);
 
 /// Time at which a task gets the files of its predecessors.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -83,6 +91,11 @@ impl Runner {
                     return None;
                 }
             }
+            let has_raised = |id: &TaskId| self.worker.find_file_suspicion(*id) == FileSuspicion::Raised;
+            // Adopted files are known to be data.
+            if task.predecessors.iter().any(has_raised) && !self.worker.holds_adopted_files(self.id) {
+                self.worker.set_file_suspicion(self.id, FileSuspicion::Inherited);
+            }
             if task.begins_by_restart
                 && self.worker.has_filled_disk(self.id).await
                 && let Err(error) = images.remove(self.id).await
@@ -92,6 +105,15 @@ impl Runner {
             }
         }
         Some(handover)
+    }
+
+    /// Notes what the end of an unhealthy container says about its files.
+    pub(super) fn suspect_files(&self) {
+        if self.observed.state >= Some(TaskState::Running) {
+            self.worker.set_file_suspicion(self.id, FileSuspicion::Raised);
+        } else if self.worker.find_file_suspicion(self.id) == FileSuspicion::Inherited {
+            self.worker.set_file_suspicion(self.id, FileSuspicion::Confirmed);
+        }
     }
 
     /// Waits until the handover can be decided. Returns `None` if the task is to stop.
@@ -139,6 +161,16 @@ impl Worker {
                 .map_err(PreparationFailure::temporary);
         }
         Ok(self.components.images.hand_over(from, to).await?)
+    }
+
+    pub(super) fn find_file_suspicion(&self, id: TaskId) -> FileSuspicion {
+        self.tasks.lock().get(&id).map_or(FileSuspicion::None, |entry| entry.file_suspicion)
+    }
+
+    fn set_file_suspicion(&self, id: TaskId, suspicion: FileSuspicion) {
+        if let Some(entry) = self.tasks.lock().get_mut(&id) {
+            entry.file_suspicion = suspicion;
+        }
     }
 
     fn set_uses_root(&self, id: TaskId, uses_root: bool) {
@@ -203,10 +235,19 @@ impl Worker {
     /// full disk alone is no reason: a user has to restart the container that fills it.
     pub(in crate::worker) async fn remove_unwanted_root(&self, id: TaskId) -> Result<(), ImageError> {
         let Some(task) = self.assignment(id) else { return self.remove_root(id).await };
-        // The files may be what has made the container unhealthy. Adopted ones are known to be data.
-        let is_unhealthy =
-            self.status(id).is_some_and(|status| status.unhealthy) && !self.holds_adopted_files(id);
-        if !task.keeps_files || is_unhealthy || (task.ends_by_restart && self.has_filled_disk(id).await) {
+        if self.find_file_suspicion(id) == FileSuspicion::Confirmed {
+            let saved = Box::pin(self.set_own_files_aside(&task)).await;
+            self.set_file_suspicion(id, FileSuspicion::None);
+            match saved {
+                Ok(()) => return self.remove_root(id).await,
+                // Without a copy, they go to the next task.
+                Err(error) => {
+                    let error = format_error(&error);
+                    tracing::warn!(task = %id, error, "keeping the files of an ended task");
+                }
+            }
+        }
+        if !task.keeps_files || (task.ends_by_restart && self.has_filled_disk(id).await) {
             self.remove_root(id).await?;
         }
         Ok(())

@@ -46,6 +46,9 @@ impl State {
                     | StopReason::NodeShutDown
                     | StopReason::NodeLost
                     | StopReason::NodeTroubled
+                    | StopReason::Misplaced
+                    | StopReason::Preempted(_)
+                    | StopReason::VolumeMoved
                     | StopReason::VolumeHeld
                     | StopReason::NamespacesLost
                     | StopReason::ServiceStopped
@@ -54,7 +57,7 @@ impl State {
         let has_taken_over =
             |other: &Task| other.id > task.id && other.is_wanted() && other.status.has_started();
         // Adopted files are data, so they pass to any successor with the same settings.
-        (service.spec.has_adopted_files() || (may_be_restarted && !task.status.unhealthy))
+        (service.spec.has_adopted_files() || may_be_restarted)
             && task.desired != DesiredState::Remove
             && !self.slot_tasks(task.service, task.slot).any(|other| has_taken_over(other))
     }

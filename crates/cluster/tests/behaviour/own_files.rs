@@ -98,13 +98,15 @@ fn a_recreation_begins_anew_once() {
 }
 
 #[test]
-fn jobs_and_unhealthy_tasks_keep_no_files() {
+fn unhealthy_and_preempted_tasks_keep_their_files_and_jobs_do_not() {
     let (mut world, first) = start();
     fail(&mut world, &first);
     let mut ended = world.tasks(WEB).remove(0);
     assert!(world.state.keeps_files(&ended));
     ended.status.unhealthy = true;
-    assert!(!world.state.keeps_files(&ended));
+    assert!(world.state.keeps_files(&ended));
+    ended.stop_reason = Some(StopReason::Preempted(first.service));
+    assert!(world.state.keeps_files(&ended));
 
     world.apply("batch", vec![("job", job("web:1", 1, 1))]).unwrap();
     world.run_for(1_000);

@@ -1,5 +1,6 @@
 //! Sets a task's adopted files aside before its root filesystem is deleted. The node cannot tell whether a
-//! user has accepted that, or whether the update for which it was accepted will be rolled back.
+//! user has accepted that, or whether the update for which it was accepted will be rolled back. The same is
+//! done with the files of a slot that stays unhealthy.
 //!
 //! * `holders/TASK`: the root filesystem of this task has adopted files. The note follows it to a restart.
 //! * `kept/STACK_SERVICE.SLOT-TASK`: the files, until a user deletes them, or their slot takes them back.
@@ -272,28 +273,50 @@ impl Worker {
         }
         let Holder { service, origin, mark } =
             read_json(&self.locate_holder(task))?.unwrap_or_else(Holder::create_unknown);
-        let ids = map_ids(self.choose_user_namespace(&mark).as_ref());
-        if let Some((rootfs, files)) = self.examine_root(task, mark).await?
-            && !files.summarise().is_empty()
+        let kept = self.save_changed_files(task, &service, origin.slot, mark).await?;
+        // A successor that has started beside this task writes newer files.
+        if let Some(kept) = kept
+            && self.list_other_holders(task, &origin).is_empty()
         {
-            let name = format!("{}.{}-{task}", service.replace('/', "_"), origin.slot);
-            let kept = find_free_name(&self.locate_adopted("kept", &name));
-            let (volumes, directory) = (self.volumes_dir().to_owned(), kept.clone());
-            let saving = spawn_blocking(move || -> Result<()> {
-                make_room_in(&volumes, &directory, files.count_bytes())?;
-                files.save(&rootfs, &ids, &directory)
-            });
-            saving.await?.with_context(|| format!("cannot set the adopted files of {service} aside"))?;
-            tracing::warn!(%task, service, directory = %kept.display(), "adopted files were set aside");
-            // A successor that has started beside this task writes newer files.
-            if self.list_other_holders(task, &origin).is_empty() {
-                while let Some(older) = self.find_returning_files(&origin)? {
-                    remove_origin(&older)?;
-                }
-                write_json(kept.join(ORIGIN), &origin).await?;
+            while let Some(older) = self.find_returning_files(&origin)? {
+                remove_origin(&older)?;
             }
+            write_json(kept.join(ORIGIN), &origin).await?;
         }
         self.forget_holder(task)
+    }
+
+    /// Sets the files of an ended task aside for a user. No later task takes them back.
+    pub(in crate::worker) async fn set_own_files_aside(&self, task: &TaskAssignment) -> Result<()> {
+        let _saving = self.saving_files.lock().await;
+        let mark = create_mark(task, /* container */ "", ChangedPaths::default());
+        self.save_changed_files(task.id, &task.service, task.slot, mark).await?;
+        Ok(())
+    }
+
+    /// Copies the files that differ from the image of a task. Returns their directory, if there are any.
+    async fn save_changed_files(
+        &self,
+        task: TaskId,
+        service: &str,
+        slot: u32,
+        mark: Mark,
+    ) -> Result<Option<PathBuf>> {
+        let ids = map_ids(self.choose_user_namespace(&mark).as_ref());
+        let Some((rootfs, files)) = self.examine_root(task, mark).await? else { return Ok(None) };
+        if files.summarise().is_empty() {
+            return Ok(None);
+        }
+        let name = format!("{}.{slot}-{task}", service.replace('/', "_"));
+        let kept = find_free_name(&self.locate_adopted("kept", &name));
+        let (volumes, directory) = (self.volumes_dir().to_owned(), kept.clone());
+        let saving = spawn_blocking(move || -> Result<()> {
+            make_room_in(&volumes, &directory, files.count_bytes())?;
+            files.save(&rootfs, &ids, &directory)
+        });
+        saving.await?.with_context(|| format!("cannot set the files of {service} aside"))?;
+        tracing::warn!(%task, service, directory = %kept.display(), "the files of a task were set aside");
+        Ok(Some(kept))
     }
 
     /// Names the files that were set aside, and those that wait for it, if there are any.
@@ -320,7 +343,8 @@ impl Worker {
         }
         (!sentences.is_empty()).then(|| {
             format!(
-                "containers with adopted files outside of their volumes were replaced or removed. {}",
+                "adopted or unhealthy containers with files outside of their volumes were replaced or \
+                 removed. {}",
                 sentences.join(". ")
             )
         })
