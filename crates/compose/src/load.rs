@@ -193,7 +193,7 @@ fn load_project(session: &mut Session<'_>, input: &LoadInput) -> Option<ParsedPr
     implied_dependencies::add_to_services(&mut root);
     let profiles = parse::find_active_profiles(&input.profiles, &variables);
     let parsed = parse::parse_project(session, &root, name, &variables, &profiles);
-    session.report.variable_uses.forget_inactive(&root, &parsed.inactive_services);
+    session.report.variable_uses.find_services(&root);
     Some(parsed)
 }
 

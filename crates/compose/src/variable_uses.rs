@@ -1,19 +1,20 @@
 //! Records which variables a project has used, so that a cluster can notice when one has lost its value.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use crate::report::Pos;
 use crate::tree::{Map, Node, Value};
 
-/// Names of the variables that a project uses outside of inactive services. One that is set to nothing, or to
-/// the default that the file gives it, is in neither list.
+/// Names of the variables that a project uses. One that is set to nothing, or to the default that the file
+/// gives it, is in neither list.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct UsedVariables {
     /// Variables with a value.
     pub set: BTreeSet<String>,
-    /// Variables that are not set. An included project can add a name to both lists.
-    pub unset: BTreeSet<String>,
+    /// Variables that are not set, each with the services that use it, or with none if anything else does.
+    /// An included project can add a name to both lists.
+    pub unset: BTreeMap<String, BTreeSet<String>>,
     /// Absolute paths of the services' optional env files that do not exist.
     pub missing_files: BTreeSet<PathBuf>,
 }
@@ -40,6 +41,8 @@ impl Lookup {
 #[derive(Debug, Default)]
 pub(crate) struct VariableUses {
     lookups: BTreeSet<(Pos, Lookup)>,
+    /// Services that have the value at the position of an unset variable. Anchors give it to several.
+    services: BTreeMap<Pos, BTreeSet<String>>,
     pub(crate) missing_files: BTreeSet<PathBuf>,
 }
 
@@ -48,26 +51,35 @@ impl VariableUses {
         self.lookups.extend(lookups.into_iter().map(|lookup| (pos, lookup)));
     }
 
-    /// Forgets the lookups that only the `inactive` services of the merged files have.
-    pub(crate) fn forget_inactive(&mut self, root: &Map, inactive: &[String]) {
+    /// Finds the services of the merged files that use the unset variables.
+    pub(crate) fn find_services(&mut self, root: &Map) {
+        let unset = self.lookups.iter().filter(|(_, lookup)| matches!(lookup, Lookup::Unset(_)));
+        let unset = BTreeSet::from_iter(unset.map(|(pos, _)| *pos));
         let services = root.get("services").and_then(|entry| entry.value.as_map());
-        let Some(services) = services.filter(|_| !inactive.is_empty()) else { return };
-        let (mut of_active, mut of_inactive) = (BTreeSet::new(), BTreeSet::new());
-        for (name, entry) in services {
-            let positions = if inactive.contains(name) { &mut of_inactive } else { &mut of_active };
-            collect_positions(&entry.value, positions);
+        for (name, entry) in services.into_iter().flatten() {
+            let mut positions = BTreeSet::new();
+            collect_positions(&entry.value, &mut positions);
+            for pos in positions.intersection(&unset) {
+                self.services.entry(*pos).or_default().insert(name.clone());
+            }
         }
-        self.lookups.retain(|(pos, _)| of_active.contains(pos) || !of_inactive.contains(pos));
     }
 
     pub(crate) fn finish(self) -> UsedVariables {
         let mut used = UsedVariables { missing_files: self.missing_files, ..UsedVariables::default() };
-        for (_, lookup) in self.lookups {
-            match lookup {
-                Lookup::Set(name) => used.set.insert(name),
-                Lookup::Unset(name) => used.unset.insert(name),
-            };
+        let mut of_project = Vec::new();
+        for (pos, lookup) in self.lookups {
+            match (lookup, self.services.get(&pos)) {
+                (Lookup::Set(name), _) => {
+                    used.set.insert(name);
+                }
+                (Lookup::Unset(name), Some(services)) => {
+                    used.unset.entry(name).or_default().extend(services.iter().cloned());
+                }
+                (Lookup::Unset(name), None) => of_project.push(name),
+            }
         }
+        used.unset.extend(of_project.into_iter().map(|name| (name, BTreeSet::new())));
         used
     }
 }

@@ -85,7 +85,8 @@ impl<'a> Staging<'a> {
             state.find_last_project(stack).map(|version| self.versions.read_stored(version)).transpose()?;
         let outline = self.contents.read_left_outline();
         if let Some(new) = &self.project.listing {
-            self.staged.last_apply = LastApply::compare(last_project.as_deref().or(outline.as_ref()), new);
+            let last = last_project.as_deref().or(outline.as_ref());
+            self.staged.last_apply = LastApply::compare(last, new, &self.project.inactive_services);
             // A user has named the stack of a Git source, whatever its checkout is called.
             if self.project.is_relocated {
                 self.staged.last_apply.directory_name.clear();

@@ -8,7 +8,7 @@ use std::{
 };
 
 use super::directories::locate_project;
-use wharf_proto::v1::{ProjectLayout, ProjectListing};
+use wharf_proto::v1::{ProjectLayout, ProjectListing, UnsetVariable};
 
 /// Files that are loaded without `-f`.
 const DEFAULT_FILES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml"];
@@ -22,6 +22,8 @@ pub(crate) struct LastApply {
     pub(crate) has_other_main_file: bool,
     /// Variables that had a value, and that the files still use although they are not set.
     pub(crate) unset_variables: Vec<String>,
+    /// Further such variables, which only services use that stay as they are.
+    idle_variables: BTreeSet<String>,
     pub(crate) origin: Origin,
     /// True if the two directories differ only in names that a program seems to have generated.
     pub(crate) is_like_pipeline: bool,
@@ -71,7 +73,8 @@ impl Files<'_> {
 
 impl LastApply {
     /// Compares the stored listing of the last apply, if there is one, with the files that a client has read.
-    pub(super) fn compare(last: Option<&ProjectListing>, new: &ProjectListing) -> Self {
+    /// The `inactive` services stay as they are.
+    pub(super) fn compare(last: Option<&ProjectListing>, new: &ProjectListing, inactive: &[String]) -> Self {
         let Some(new_layout) = &new.layout else { return LastApply::default() };
         let directory = locate_project(new_layout);
         let directory_name = directory.file_name().unwrap_or_default().to_string_lossy().into_owned();
@@ -85,14 +88,26 @@ impl LastApply {
             && left_out_files.first().map(PathBuf::from) == last.find_main_file()
             && last_layout.compose_files.len() <= new_layout.compose_files.len()
             && new.find_main_file().is_some_and(|main| !is_default_file(&main));
+        let inactive = BTreeSet::from_iter(inactive);
+        let (idle, unset): (Vec<&UnsetVariable>, Vec<&UnsetVariable>) =
+            list_unset_variables(last_layout, new_layout).into_iter().partition(|variable| {
+                !variable.services.is_empty() && variable.services.iter().all(|name| inactive.contains(&name))
+            });
         LastApply {
             left_out_files,
             has_other_main_file,
-            unset_variables: list_unset_variables(last_layout, new_layout),
+            unset_variables: unset.iter().map(|variable| variable.name.clone()).collect(),
+            idle_variables: idle.iter().map(|variable| variable.name.clone()).collect(),
             origin: find_origin(last, new),
             is_like_pipeline: differ_in_generated_names(&locate_project(last_layout), &directory),
             directory_name,
         }
+    }
+
+    /// Lets the new layout remember the variables whose values the inactive services still have.
+    pub(super) fn keep_idle_variables(&self, layout: &mut ProjectLayout) {
+        layout.unset_variables.retain(|variable| !self.idle_variables.contains(&variable.name));
+        layout.set_variables.extend(self.idle_variables.iter().cloned());
     }
 }
 
@@ -109,13 +124,13 @@ pub(super) fn create_outline(listing: &ProjectListing) -> Option<ProjectListing>
     Some(ProjectListing { entries, layout: Some(layout) })
 }
 
-fn list_unset_variables(last: &ProjectLayout, new: &ProjectLayout) -> Vec<String> {
-    let mut had_value = BTreeSet::from_iter(&last.set_variables);
+fn list_unset_variables<'a>(last: &ProjectLayout, new: &'a ProjectLayout) -> Vec<&'a UnsetVariable> {
+    let mut had_value: BTreeSet<&str> = last.set_variables.iter().map(String::as_str).collect();
     // Only an included project has set these.
-    for name in &last.unset_variables {
-        had_value.remove(name);
+    for variable in &last.unset_variables {
+        had_value.remove(variable.name.as_str());
     }
-    new.unset_variables.iter().filter(|name| had_value.contains(name)).cloned().collect()
+    new.unset_variables.iter().filter(|variable| had_value.contains(variable.name.as_str())).collect()
 }
 
 fn is_default_file(path: &Path) -> bool {

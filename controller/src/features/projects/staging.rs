@@ -417,6 +417,7 @@ impl<'a> Staging<'a> {
         let has_directories = self.add_mounts(spec, &past, binds)?;
         if let Some(layout) = &mut client_listing.layout {
             layout.has_directories = has_directories;
+            self.staged.last_apply.keep_idle_variables(layout);
             layout.uploaded_digests = self.collect_digests()?;
         }
         let whole = self.build_project_listing(client_listing)?;

@@ -35,7 +35,7 @@ use wharf_compose::{LoadInput, Mount, MountFrom, MountKind, UsedVariables};
 use wharf_proto::{
     project::{MAX_MOUNT_ENTRIES, MAX_PROJECT_BYTES, MAX_PROJECT_ENTRIES},
     v1::{
-        OfferedMount, PartialTree, Project, ProjectEntry, ProjectLayout, ProjectListing,
+        OfferedMount, PartialTree, Project, ProjectEntry, ProjectLayout, ProjectListing, UnsetVariable,
         offered_mount::{Content, Meaning},
     },
 };
@@ -184,6 +184,10 @@ impl Collection<'_> {
         let checkout = if origin.is_local { find_checkout(&origin.root.join(&self.directory)) } else { None };
         let Checkout { repository, directory: repository_directory } = checkout.unwrap_or_default();
         let UsedVariables { set, unset, missing_files } = origin.used_variables;
+        let unset = unset.iter().map(|(name, services)| UnsetVariable {
+            name: name.clone(),
+            services: services.iter().cloned().collect(),
+        });
         let project_dir = origin.input.find_project_dir();
         let missing_files = missing_files.iter().filter_map(|path| path.strip_prefix(&project_dir).ok());
         let layout = ProjectLayout {
@@ -197,7 +201,7 @@ impl Collection<'_> {
             repository,
             repository_directory,
             set_variables: set.iter().cloned().collect(),
-            unset_variables: unset.iter().cloned().collect(),
+            unset_variables: unset.collect(),
             missing_env_files: missing_files.map(|path| path.to_string_lossy().into_owned()).collect(),
             // The controllers set these fields.
             has_directories: false,

@@ -81,7 +81,10 @@ fn a_variable_without_an_effect_may_go() {
     expect_no_refusal(&format!("{used}file .env\n  PW=word\napply\n{unset}"));
     let tool = "tool: {image: 'app:1', restart: always, profiles: [tools], environment: [A=$PW]}";
     let project = format!("file compose.yaml\n  services: {{web: {{image: 'app:1'}}, {tool}}}\n");
-    expect_no_refusal(&format!("{project}file .env\n  PW=word\napply --profile tools\n{unset}"));
+    let steps = format!("{project}file .env\n  PW=word\napply --profile tools\n{unset}");
+    expect_no_refusal(&steps);
+    // The inactive service still has the value.
+    expect_refusal(&format!("{steps}\napply --profile tools"), "no value for PW");
 }
 
 #[test]
