@@ -37,6 +37,7 @@ mod pulls;
 mod quotas;
 mod rights;
 mod routes;
+mod shown_labels;
 mod sockets;
 
 pub use crate::model::{
@@ -81,5 +82,6 @@ pub use rights::{Refusal, Rights};
 pub(crate) use routes::{
     check_proxy_ports, check_rename, has_limited_routes, limit_routes, may_borrow_middleware, may_have_router,
 };
-pub use routes::{is_password_label, is_route_label, list_waived_permits};
+pub use routes::{is_route_label, list_waived_permits};
+pub use shown_labels::{is_hidden_label, mask_labels};
 pub use sockets::{SocketUpdate, assign_socket_account, find_socket_rights};

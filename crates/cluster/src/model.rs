@@ -227,6 +227,7 @@ pub use trust::{TRUST_LABEL, is_labelled_trusted, is_trusted};
 pub use volume::{LOCAL_DRIVER, NodeVolumes, PluginScope, Volume, VolumeMove, VolumeSpec};
 pub use volume_copy::{CopyRole, VolumeCopy};
 pub use volume_limit::{SIZE_OPTION, check_size_option, find_size_limit, is_directory_volume};
+pub(crate) use volume_passwords::has_secret_word;
 pub use volume_passwords::{MASK, mask_mount_flags, mask_mount_options, mask_volume_options};
 pub use wharf_units::strip_digest;
 

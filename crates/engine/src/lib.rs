@@ -49,7 +49,7 @@ pub use engine::{Engine, Scope};
 pub use ids::container_id;
 pub use lingering::Lingering;
 pub use local_names::PROJECT_LABEL;
-pub use redact::{redact_request, redact_written_settings};
+pub use redact::{redact_lifecycle, redact_written_settings};
 pub use refusal::refuse_connection;
 pub use server::serve_connection;
 pub use socket::{bind_socket, serve_socket};

@@ -1,33 +1,51 @@
 //! Hides sensitive values in the stored requests of Docker's clients.
 //!
 //! The cluster stores the JSON with which a client created a container or service. It can contain passwords:
-//! in environment variables, in the options of volume and log drivers, and as hashes in labels for HTTP
-//! routes. The controllers call this module before they show that JSON to a user who may not read these
-//! values.
+//! in environment variables, commands, labels, annotations, and the options of volume and log drivers. The
+//! controllers call this module before they show that JSON to a user who may not read these values.
 
 use serde_json::Value;
-use wharf_cluster::{access::is_password_label, model::MASK};
+use wharf_cluster::{access::is_hidden_label, model::MASK};
+use wharf_proto::v1::Lifecycle;
 
 /// Field with environment variables.
 const ENVIRONMENT: &str = "Env";
+/// Fields with the words of a command, for containers and for services.
+const COMMAND_FIELDS: [&str; 4] = ["Entrypoint", "Cmd", "Command", "Args"];
+/// Field with the kind of a health check, followed by its command.
+const HEALTH_TEST: &str = "Test";
+/// Field with labels.
+const LABELS: &str = "Labels";
+/// Field with annotations for the runtime.
+const ANNOTATIONS: &str = "Annotations";
 /// Fields with options of drivers, which may contain passwords.
 const DRIVER_FIELDS: [&str; 3] = ["DriverConfig", "LogConfig", "LogDriver"];
+/// Field of a container's summary with its command line.
+const SUMMARY_COMMAND: &str = "command";
 
-/// Returns the stored settings of a container without the values of its environment and the options of its
-/// drivers. Password hashes in labels are masked too, unless `shows_hashes` is true. Invalid JSON gives an
-/// empty result.
-#[must_use]
-pub fn redact_request(stored: &[u8], shows_hashes: bool) -> Vec<u8> {
-    let Ok(mut settings) = serde_json::from_slice::<Value>(stored) else { return Vec::new() };
-    redact(&mut settings, shows_hashes);
-    settings.to_string().into_bytes()
+/// Masks what may be a password in the stored request of a container, and in its summary. `shows_labels`
+/// keeps all labels. Invalid JSON becomes empty.
+pub fn redact_lifecycle(lifecycle: &mut Lifecycle, shows_labels: bool) {
+    lifecycle.request = change_json(&lifecycle.request, |request| redact(request, shows_labels)).into();
+    let mask_command = |summary: &mut Value| {
+        if let Some(command) = summary.get_mut(SUMMARY_COMMAND) {
+            *command = MASK.into();
+        }
+    };
+    lifecycle.summary = change_json(&lifecycle.summary, mask_command).into();
 }
 
-fn redact(value: &mut Value, shows_hashes: bool) {
+fn change_json(stored: &[u8], change: impl FnOnce(&mut Value)) -> Vec<u8> {
+    let Ok(mut value) = serde_json::from_slice::<Value>(stored) else { return Vec::new() };
+    change(&mut value);
+    value.to_string().into_bytes()
+}
+
+fn redact(value: &mut Value, shows_labels: bool) {
     match value {
         Value::Array(items) => {
             for item in items {
-                redact(item, shows_hashes);
+                redact(item, shows_labels);
             }
         }
         Value::Object(fields) => {
@@ -36,18 +54,39 @@ fn redact(value: &mut Value, shows_hashes: bool) {
                     Value::Array(variables) if name == ENVIRONMENT => {
                         variables.iter_mut().for_each(redact_variable);
                     }
+                    Value::Array(words) if COMMAND_FIELDS.contains(&name.as_str()) => {
+                        mask_words(words, /* kept */ 0);
+                    }
+                    Value::Array(words) if name == HEALTH_TEST => mask_words(words, /* kept */ 1),
                     Value::Object(driver) if DRIVER_FIELDS.contains(&name.as_str()) => {
                         // The driver's name is a string and stays. Its options are a nested object.
                         driver.retain(|_, part| !part.is_object());
                     }
-                    Value::String(hashes) if !shows_hashes && is_password_label(name) => {
-                        MASK.clone_into(hashes);
+                    Value::Object(annotations) if name == ANNOTATIONS => {
+                        for text in annotations.values_mut() {
+                            *text = MASK.into();
+                        }
                     }
-                    _ => redact(field, shows_hashes),
+                    Value::Object(labels) if name == LABELS && !shows_labels => {
+                        for (label, text) in labels {
+                            if is_hidden_label(label, text.as_str().unwrap_or_default()) {
+                                *text = MASK.into();
+                            }
+                        }
+                    }
+                    _ => redact(field, shows_labels),
                 }
             }
         }
         _ => {}
+    }
+}
+
+/// Replaces all but the first `kept` words by one mask.
+fn mask_words(words: &mut Vec<Value>, kept: usize) {
+    if words.len() > kept {
+        words.truncate(kept);
+        words.push(MASK.into());
     }
 }
 
@@ -60,20 +99,18 @@ fn redact_variable(variable: &mut Value) {
 
 /// Redacts the settings of a service as a client of Docker wrote them. They are stored as a JSON list of
 /// differences from Wharf's own description of the service (see `swarm::posted`). Each difference that
-/// mentions the environment, a driver or a password label is removed, so clients see Wharf's description of
-/// these settings instead.
+/// mentions a field with passwords is removed, so clients see Wharf's description of these settings instead.
+/// `shows_labels` keeps the differences of labels.
 #[must_use]
-pub fn redact_written_settings(stored: &str) -> String {
+pub fn redact_written_settings(stored: &str, shows_labels: bool) -> String {
     let Ok(mut differences) = serde_json::from_str::<Vec<Value>>(stored) else { return String::new() };
     differences.retain(|difference| {
-        // The search is on the JSON text, so it finds names on any level. Splitting at quotes yields each
-        // string.
+        // The search is on the JSON text, so it finds names on any level.
         let text = difference.to_string();
-        let has_password_label = text.split('"').any(is_password_label);
-        let has_field = |field: &str| text.contains(&format!("\"{field}\""));
-        let is_sensitive =
-            has_password_label || DRIVER_FIELDS.into_iter().any(has_field) || has_field(ENVIRONMENT);
-        !is_sensitive
+        let labels = (!shows_labels).then_some(LABELS);
+        let mut fields =
+            [ENVIRONMENT, HEALTH_TEST].into_iter().chain(COMMAND_FIELDS).chain(DRIVER_FIELDS).chain(labels);
+        !fields.any(|field| text.contains(&format!("\"{field}\"")))
     });
     Value::from(differences).to_string()
 }

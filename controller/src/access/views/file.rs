@@ -2,7 +2,7 @@
 
 use super::{
     Filter, SortKey, View,
-    visibility::{is_visible, may_read_service, shows_values},
+    visibility::{is_visible, may_read_service, restrict_labels, shows_values},
 };
 use crate::core::Core;
 use wharf_cluster::{
@@ -30,6 +30,7 @@ impl View for v1::StoredFile {
         let subject = Subject::File(kind, &self.name);
         if !shows_values(state, rights, subject) {
             self.data = None;
+            restrict_labels(state, rights, subject, &mut self.labels);
         }
         self.used_by.retain(|name| may_read_service(state, rights, name));
         self.outdated_in.retain(|name| self.used_by.contains(name));

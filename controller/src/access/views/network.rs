@@ -2,7 +2,7 @@
 
 use super::{
     Filter, SortKey, View,
-    visibility::{find_owner_by_id, is_visible},
+    visibility::{find_owner_by_id, is_visible, restrict_labels},
 };
 use crate::core::Core;
 use wharf_cluster::{
@@ -25,6 +25,9 @@ impl View for v1::Network {
     fn restrict(&mut self, state: &State, rights: &Rights) -> bool {
         self.services
             .retain(|member| rights.allows(Action::Read, find_owner_by_id(state, &member.service_id)));
+        if let Some(spec) = &mut self.spec {
+            restrict_labels(state, rights, Subject::Network(&self.name), &mut spec.labels);
+        }
         // The ingress network carries the published ports of all stacks, so every user may see it.
         self.name == INGRESS_NETWORK || is_visible(state, rights, Subject::Network(&self.name))
     }

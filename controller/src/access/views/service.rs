@@ -13,11 +13,11 @@ use wharf_units::text::escape_value;
 
 use super::{
     Affected, Filter, SortKey, View, brief,
-    visibility::{find_owner_by_id, mask_password_labels, redact_container},
+    visibility::{find_owner_by_id, redact_container},
 };
 use crate::{core::Core, leader::offload::map_in_parallel};
 use wharf_cluster::{
-    access::{Action, Rights, find_service_owner, hide_foreign_names},
+    access::{Action, Rights, find_service_owner, hide_foreign_names, mask_labels},
     canary::awaits_promotion,
     current_tasks::CurrentTasks,
     dependency,
@@ -165,8 +165,8 @@ fn select_service(
     Some((SortKey { name, number: service.id.0, id: Some(Reverse(service.id.0)) }, view))
 }
 
-/// Masks the values that may be secret. `shows_hashes` keeps the labels that contain password hashes.
-fn redact_service(service: &mut v1::Service, shows_hashes: bool) {
+/// Masks the values that may be secret. `shows_labels` keeps all labels.
+fn redact_service(service: &mut v1::Service, shows_labels: bool) {
     // The values of the parameters with which the runs were started.
     for value in service.runs.iter_mut().flat_map(|run| run.values.values_mut()) {
         MASK.clone_into(value);
@@ -174,16 +174,16 @@ fn redact_service(service: &mut v1::Service, shows_hashes: bool) {
     let mut current_template = None;
     if let Some(spec) = &mut service.spec {
         // `posted` holds the settings as a client of Docker's API wrote them (JSON).
-        spec.posted = redact_written_settings(&spec.posted);
-        if !shows_hashes {
-            mask_password_labels(&mut spec.labels);
+        spec.posted = redact_written_settings(&spec.posted, shows_labels);
+        if !shows_labels {
+            mask_labels(&mut spec.labels);
         }
         current_template = spec.template.as_mut();
     }
     let stored_templates = service.history.iter_mut().filter_map(|version| version.template.as_mut());
     let templates = stored_templates.chain(current_template);
     for container in templates.filter_map(|template| template.container.as_mut()) {
-        redact_container(container, shows_hashes);
+        redact_container(container, shows_labels);
     }
 }
 

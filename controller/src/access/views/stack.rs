@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::{Filter, SortKey, View, convert_releases, release::hide_values, service::count_tasks};
 use crate::core::Core;
 use wharf_cluster::{
-    access::{Action, Rights, find_service_owner},
+    access::{Action, Rights, find_service_owner, mask_labels},
     diff::Disclosure,
     model::{self, RUN_STACK},
     state::State,
@@ -37,6 +37,7 @@ impl View for v1::Stack {
         if !rights.allows(Action::ReadValues, &self.name) {
             for volume in self.volumes.values_mut() {
                 volume.mask_passwords();
+                mask_labels(&mut volume.labels);
             }
             hide_values(&mut self.releases, Disclosure::Names);
             if let Some(build) = &mut self.failed_build {

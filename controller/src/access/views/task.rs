@@ -53,10 +53,10 @@ impl View for v1::Task {
         if let Some(listed) = &mut self.listed
             && !rights.allows(Action::ReadValues, stack)
         {
-            let shows_hashes = rights.allows_password_labels(stack);
-            listed.posted = redact_written_settings(&listed.posted);
+            let shows_labels = rights.allows_password_labels(stack);
+            listed.posted = redact_written_settings(&listed.posted, shows_labels);
             if let Some(container) = &mut listed.spec {
-                redact_container(container, shows_hashes);
+                redact_container(container, shows_labels);
             }
         }
         true

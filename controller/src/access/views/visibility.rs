@@ -5,11 +5,11 @@
 
 use std::collections::BTreeMap;
 use wharf_cluster::{
-    access::{Action, Rights, Subject, find_service_owner, is_password_label, is_permitted_for},
+    access::{Action, Rights, Subject, find_service_owner, is_permitted_for, mask_labels},
     model::{MASK, RUN_STACK, mask_volume_options},
     state::State,
 };
-use wharf_engine::redact_request;
+use wharf_engine::redact_lifecycle;
 use wharf_proto::v1;
 
 /// Returns whether an object belongs to a stack that the user may read, or an admin shares it with such a
@@ -40,35 +40,61 @@ pub(super) fn may_read_service(state: &State, rights: &Rights, name: &str) -> bo
     rights.allows(Action::Read, stack)
 }
 
-/// Masks the labels that contain password hashes.
-pub(super) fn mask_password_labels(labels: &mut BTreeMap<String, String>) {
-    for (label, value) in labels {
-        if is_password_label(label) {
-            MASK.clone_into(value);
-        }
+/// Masks the labels of an object that may contain passwords, unless the user may read them.
+pub(super) fn restrict_labels(
+    state: &State,
+    rights: &Rights,
+    subject: Subject<'_>,
+    labels: &mut BTreeMap<String, String>,
+) {
+    if !rights.allows_password_labels(subject.find_owner(state).unwrap_or(RUN_STACK)) {
+        mask_labels(labels);
     }
 }
 
-/// Masks the environment variables, and the secrets among the logging options and in the Docker request that
-/// created the container. `shows_hashes` keeps the labels that contain password hashes.
-pub(super) fn redact_container(container: &mut v1::ContainerSpec, shows_hashes: bool) {
-    if !shows_hashes {
-        mask_password_labels(&mut container.labels);
+/// Masks the settings in which people put passwords: variables, commands, annotations, labels, the options of
+/// logging, and the same in the Docker request that created the container. `shows_labels` keeps all labels.
+pub(super) fn redact_container(container: &mut v1::ContainerSpec, shows_labels: bool) {
+    if !shows_labels {
+        mask_labels(&mut container.labels);
+    }
+    // The first word is masked too, because it can be an argument of the image's entrypoint.
+    for words in container.entrypoint.iter_mut().chain(&mut container.command) {
+        mask_words(&mut words.items, /* kept */ 0);
+    }
+    if let Some(check) = &mut container.healthcheck {
+        // The first word is the kind of the check.
+        mask_words(&mut check.test, /* kept */ 1);
     }
     let hooks = container
         .hooks
         .iter_mut()
         .flat_map(|hooks| hooks.post_start.iter_mut().chain(&mut hooks.pre_stop).chain(&mut hooks.pre_start));
-    let variables =
-        hooks.flat_map(|hook| hook.environment.values_mut()).chain(container.environment.values_mut());
-    for value in variables {
-        MASK.clone_into(value);
+    for hook in hooks {
+        mask_words(&mut hook.command, /* kept */ 0);
+        mask_values(&mut hook.environment);
     }
+    mask_values(&mut container.environment);
+    mask_values(&mut container.annotations);
     if let Some(logging) = &mut container.logging {
         // The function for the options of volumes also masks the options of a logging driver.
         mask_volume_options(&mut logging.options);
     }
     if let Some(lifecycle) = &mut container.lifecycle {
-        lifecycle.request = redact_request(&lifecycle.request, shows_hashes).into();
+        redact_lifecycle(lifecycle, shows_labels);
+    }
+}
+
+/// Replaces all but the first `kept` words by one mask.
+fn mask_words(words: &mut Vec<String>, kept: usize) {
+    if words.len() > kept {
+        words.truncate(kept);
+        words.push(MASK.to_owned());
+    }
+}
+
+fn mask_values(values: &mut BTreeMap<String, String>) {
+    for value in values.values_mut() {
+        MASK.clone_into(value);
     }
 }

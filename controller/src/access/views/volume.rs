@@ -2,7 +2,7 @@
 
 use super::{
     Filter, SortKey, View,
-    visibility::{is_visible, may_read_service, shows_values},
+    visibility::{is_visible, may_read_service, restrict_labels, shows_values},
 };
 use crate::core::Core;
 use std::collections::{BTreeMap, BTreeSet};
@@ -56,6 +56,7 @@ impl View for v1::Volume {
             && let Some(spec) = &mut self.spec
         {
             spec.mask_passwords();
+            restrict_labels(state, rights, subject, &mut spec.labels);
         }
         self.used_by.retain(|name| may_read_service(state, rights, name));
         if !self.left_by.is_empty() && !may_read_service(state, rights, &self.left_by) {

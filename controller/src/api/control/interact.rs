@@ -126,8 +126,8 @@ pub(super) async fn start_interaction(
     let is_read_only = lacks_permission(&state, call.rights(), &target, Action::Restart);
     let hides_values = lacks_permission(&state, call.rights(), &target, Action::ReadValues);
     let service = target.task.and_then(|task| state.service(state.task(task)?.service));
-    // Whether labels with password hashes are shown although other values are hidden.
-    let shows_hashes = service.is_some_and(|service| {
+    // Whether all labels are shown although other values are hidden.
+    let shows_labels = service.is_some_and(|service| {
         call.rights().allows_password_labels(find_service_owner(&service.name, &service.spec))
     });
     let relay = Relay { core: core.clone(), target, client, attachment, is_read_only };
@@ -144,7 +144,7 @@ pub(super) async fn start_interaction(
         if matches!(frame.frame, Some(server_frame::Frame::Ended(_))) {
             rights_check.check()?;
         }
-        Ok(decision::restrict_frame(&call, hides_values, shows_hashes, frame))
+        Ok(decision::restrict_frame(&call, hides_values, shows_labels, frame))
     })))
 }
 

@@ -206,9 +206,9 @@ impl Rights {
         }
     }
 
-    /// Returns whether the caller may read the password hashes in a stack's labels.
+    /// Returns whether the caller may read the values of all labels of a stack, also hashes of passwords.
     ///
-    /// A Traefik container needs these hashes, although its role is usually limited to `view`. So the rights
+    /// A Traefik container needs these values, although its role is usually limited to `view`. So the rights
     /// before `limit_to` decide: a container may read them if its creator may.
     #[must_use]
     pub fn allows_password_labels(&self, stack: &str) -> bool {

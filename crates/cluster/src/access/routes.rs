@@ -37,8 +37,7 @@ pub fn is_route_label(label: &str) -> bool {
 
 /// Returns whether a label contains hashes of passwords. The option `usersfile` only names a file, so it is
 /// excluded.
-#[must_use]
-pub fn is_password_label(label: &str) -> bool {
+pub(super) fn is_password_label(label: &str) -> bool {
     let label = label.to_ascii_lowercase();
     is_traefik_label(&label)
         && [".basicauth.users", ".digestauth.users"].iter().any(|option| label.contains(option))

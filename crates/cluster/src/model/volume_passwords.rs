@@ -56,7 +56,8 @@ pub fn mask_mount_flags(flags: &mut [String]) {
     }
 }
 
-fn has_secret_word(text: &str) -> bool {
+/// Returns whether a name suggests that its value is secret.
+pub(crate) fn has_secret_word(text: &str) -> bool {
     let text = text.to_ascii_lowercase();
     SECRET_WORDS.iter().any(|word| text.contains(word))
 }

@@ -33,6 +33,33 @@ pub fn check_password_labels(cluster: &Cluster, image: &str) {
     admin.run_ok(&split("service rm shop_login"));
 }
 
+/// The role view reads no password in a command, a check or a label, however the container was created.
+pub fn check_commands(cluster: &Cluster, image: &str) {
+    // As an argument of `sleep`, it has to be a number.
+    const WORD: &str = "47114711";
+    let admin = cluster.docker();
+    let settings = format!(
+        "-l note={WORD} --health-cmd {WORD} --health-interval 1h --stop-signal KILL \
+         --entrypoint sleep {image} {WORD}"
+    );
+    admin.run_ok(&split(&format!("run -d --name worded -l wharf.stack=shop {settings}")));
+    admin.run_ok(&split(&format!(
+        "service create -d --replicas 0 --name shop_worded -l com.docker.stack.namespace=shop {settings}"
+    )));
+    for (user, sees) in [("view", false), ("operate", true)] {
+        let docker = cluster.docker_as(user);
+        let of_docker = ["inspect worded", "ps --no-trunc", "top worded", "service inspect shop_worded"]
+            .map(|line| docker.run_ok(&split(line)));
+        let of_wharf =
+            ["get services -o json", "describe shop/worded"].map(|line| run_as(cluster, user, &split(line)));
+        for text in of_docker.into_iter().chain(of_wharf) {
+            assert_eq!(text.contains(WORD), sees, "{user}: {text}");
+        }
+    }
+    admin.run_ok(&split("rm -f worded"));
+    admin.run_ok(&split("service rm shop_worded"));
+}
+
 /// The author of an image that an admin runs gets no host name.
 pub fn check_image_labels(cluster: &Cluster, image: &str) {
     let admin = cluster.docker();

@@ -102,12 +102,12 @@ pub(super) fn check_interaction(
 }
 
 /// Removes the volumes and tasks of other stacks from the description of a node. With `hides_values`, also
-/// removes environment values from the description of a container, and labels with password hashes unless
-/// `shows_hashes`.
+/// removes the arguments of processes, and what may be a password from the description of a container.
+/// `shows_labels` keeps its labels.
 pub(super) fn restrict_frame(
     call: &Call,
     hides_values: bool,
-    shows_hashes: bool,
+    shows_labels: bool,
     mut frame: ServerFrame,
 ) -> ServerFrame {
     // `Live` answers an inspection. `changed` has the settings that were changed after the container's
@@ -116,7 +116,14 @@ pub(super) fn restrict_frame(
         && let Some(lifecycle) = live.changed.as_mut().and_then(|changed| changed.lifecycle.as_mut())
         && hides_values
     {
-        lifecycle.request = wharf_engine::redact_request(&lifecycle.request, shows_hashes).into();
+        wharf_engine::redact_lifecycle(lifecycle, shows_labels);
+    }
+    if let Some(Frame::Processes(list)) = &mut frame.frame
+        && hides_values
+    {
+        for process in &mut list.processes {
+            process.command.clone_from(&process.name);
+        }
     }
     if let Some(Frame::NodeDetails(details)) = &mut frame.frame
         && !call.rights().is_admin()

@@ -1,0 +1,60 @@
+//! Decides which values of labels a user with the role `view` reads. A spec does not tell which of its texts
+//! came from variables, so a value is shown only if its label is known to describe the object.
+
+use super::routes::is_password_label;
+use crate::model::{MASK, has_secret_word};
+use std::collections::BTreeMap;
+
+/// Beginnings of the labels by which Wharf, Docker, proxies and monitoring find objects.
+const SHOWN_PREFIXES: [&str; 5] = ["wharf.", "com.docker.", "org.opencontainers.", "traefik.", "prometheus"];
+/// Beginnings of those among them that contain commands.
+const COMMAND_PREFIXES: [&str; 2] = ["wharf.backup.before", "wharf.backup.after"];
+
+/// Returns whether the value of a label may contain a password.
+#[must_use]
+pub fn is_hidden_label(label: &str, value: &str) -> bool {
+    if matches!(value, "" | "true" | "false") {
+        return false;
+    }
+    let label = label.to_ascii_lowercase();
+    let begins_with = |prefixes: &[&str]| prefixes.iter().any(|prefix| label.starts_with(prefix));
+    // Earlier parts are names that users choose, such as that of a router `keycloak`.
+    let option = label.rsplit('.').next().unwrap_or_default();
+    !begins_with(&SHOWN_PREFIXES)
+        || begins_with(&COMMAND_PREFIXES)
+        || is_password_label(&label)
+        || has_secret_word(option)
+        || option == "authorization"
+}
+
+/// Masks the values of labels that may contain a password.
+pub fn mask_labels(labels: &mut BTreeMap<String, String>) {
+    for (label, value) in labels {
+        if is_hidden_label(label, value) {
+            MASK.clone_into(value);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_labels_for_discovery_keep_their_values() {
+        for (label, value, is_hidden) in [
+            ("note", "made-up", true),
+            ("autoheal", "true", false),
+            ("com.docker.compose.project", "shop", false),
+            ("prometheus.io/port", "9100", false),
+            ("wharf.route", "shop.test:80", false),
+            ("wharf.backup.before", "mysqldump -pmade-up", true),
+            ("traefik.http.routers.keycloak.rule", "Host(`a.test`)", false),
+            ("traefik.http.middlewares.a.basicauth.users", "ann:made-up", true),
+            ("traefik.http.middlewares.a.headers.customrequestheaders.Authorization", "made-up", true),
+            ("traefik.http.middlewares.a.plugin.oidc.ClientSecret", "made-up", true),
+        ] {
+            assert_eq!(is_hidden_label(label, value), is_hidden, "{label}");
+        }
+    }
+}
