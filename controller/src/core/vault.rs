@@ -6,6 +6,7 @@
 
 mod adoptions;
 mod cluster_repository;
+mod known_secrets;
 mod logins;
 mod proxy;
 mod sources;

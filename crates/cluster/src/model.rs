@@ -45,6 +45,7 @@ mod image_volume;
 mod isolation;
 mod kernel_settings;
 pub mod keywords;
+mod known_secrets;
 mod legacy;
 mod levels;
 pub mod local_name;
@@ -148,6 +149,7 @@ pub use isolation::{
     MASKED_PATHS, READONLY_PATHS, Seccomp, Terminal,
 };
 pub use kernel_settings::{BlockIo, DeviceRate, DeviceWeight, KernelSettings};
+pub use known_secrets::KnownSecrets;
 pub use legacy::{ChangeRecord, FinishedChange};
 pub use log_driver::LogDriver;
 pub use network::{

@@ -163,6 +163,7 @@ fn apply_fails_after_repeated_exits_and_prints_the_last_log_lines() {
     // The shown lines are the logs of the latest attempt.
     let request = &cluster.script.log_requests.lock().unwrap()[0];
     assert_eq!((request.target.as_str(), request.follow), ("t3", false));
+    assert!(request.masks_secrets);
 }
 
 #[test]

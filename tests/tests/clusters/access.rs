@@ -90,6 +90,7 @@ fn each_user_has_exactly_the_rights_of_the_roles() {
     check_quota(&cluster);
     leaks::check_password_labels(&cluster, &image);
     leaks::check_commands(&cluster, &image);
+    leaks::check_quoted_lines(&cluster, &image);
     leaks::check_image_labels(&cluster, &image);
     leaks::check_reused_name(&cluster, &image);
     grpc::repeat_write_as_viewer(&cluster, &image);

@@ -5,10 +5,13 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use tokio::{task::JoinSet, time::Instant};
 
-use crate::leader::{agent_queries::ask_agents, dispatcher::Sessions};
+use crate::{
+    core::vault::Vault,
+    leader::{agent_queries::ask_agents, dispatcher::Sessions},
+};
 use wharf_cluster::{
     ids::{NodeId, TaskId},
-    model::RollbackCause,
+    model::{KnownSecrets, RollbackCause},
     state::State,
 };
 use wharf_problems::{Kind, ProblemList, TypedProblem, find_logged_task};
@@ -51,9 +54,10 @@ impl LogTails {
         list: &ProblemList,
         state: &Arc<State>,
         sessions: &Arc<Sessions>,
+        vault: &Vault,
     ) -> bool {
         let has_new_lines = self.store_finished_reads();
-        self.start_reads(list, state, sessions);
+        self.start_reads(list, state, sessions, vault);
         has_new_lines
     }
 
@@ -76,7 +80,13 @@ impl LogTails {
 
     /// Starts a read for each problem that lacks the lines of its task. Drops the lines of problems that have
     /// ended.
-    fn start_reads(&mut self, list: &ProblemList, state: &Arc<State>, sessions: &Arc<Sessions>) {
+    fn start_reads(
+        &mut self,
+        list: &ProblemList,
+        state: &Arc<State>,
+        sessions: &Arc<Sessions>,
+        vault: &Vault,
+    ) {
         let mut previous_tails = std::mem::take(&mut self.tails);
         let now = Instant::now();
         for problem in list.problems.iter().take(MAX_PROBLEMS) {
@@ -88,7 +98,8 @@ impl LogTails {
             });
             if tail.task != Some(task) && tail.next_read <= now {
                 tail.next_read = now + READ_INTERVAL;
-                let lines = read_lines(sessions.clone(), state.clone(), task, node);
+                let secrets = vault.collect_secrets(state, task, &problem.stack);
+                let lines = read_lines(sessions.clone(), state.clone(), task, node, secrets);
                 let key = (problem.id.clone(), task);
                 self.reads.spawn(async move { (key, lines.await) });
             }
@@ -132,7 +143,13 @@ fn find_ended_task(state: &State, problem: &Problem) -> Option<(TaskId, NodeId)>
     })
 }
 
-async fn read_lines(sessions: Arc<Sessions>, state: Arc<State>, task: TaskId, node: NodeId) -> Vec<String> {
+async fn read_lines(
+    sessions: Arc<Sessions>,
+    state: Arc<State>,
+    task: TaskId,
+    node: NodeId,
+    secrets: KnownSecrets,
+) -> Vec<String> {
     let options =
         LogsRequest { target: task.to_string(), tail: Some(MAX_LINES as u64), ..LogsRequest::default() };
     let question = What::Logs(TaskLogs { task: task.to_string(), options: Some(options) });
@@ -142,8 +159,8 @@ async fn read_lines(sessions: Arc<Sessions>, state: Arc<State>, task: TaskId, no
         if let Data::Log(entry) = data
             && matches!(&*entry.stream, "stdout" | "stderr")
         {
-            // Cutting first could leave half of an escape sequence.
-            let line = clean_output(&String::from_utf8_lossy(&entry.line));
+            // Cutting first could leave half of an escape sequence, or of a secret.
+            let line = clean_output(&secrets.mask(&String::from_utf8_lossy(&entry.line)));
             lines.push(line.trim_end().chars().take(MAX_LINE_CHARS).collect::<String>());
         }
     };

@@ -117,7 +117,7 @@ pub(crate) async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> Result<(), 
             latest_list = list;
             published.0.past.lock().observe(&latest_list, core.proposer.now());
         }
-        let has_new_lines = tails.update(&latest_list, &state, &sessions);
+        let has_new_lines = tails.update(&latest_list, &state, &sessions, &core.vault);
         drop(state);
         if is_new || has_new_lines {
             let list = tails.add_lines(&latest_list);

@@ -8,7 +8,7 @@
 //! * All other messages, such as assignments, can be expensive to build. So a session builds them only while
 //!   it holds a permit of the semaphore `build_permits`.
 
-use std::{pin::pin, time::Duration};
+use std::{collections::BTreeMap, pin::pin, time::Duration};
 
 use tokio::sync::{SemaphorePermit, mpsc};
 use tonic::{Status, Streaming, metadata::MetadataValue};
@@ -17,7 +17,8 @@ use super::{
     super::decide::dispatcher::{EndReason, SessionKey, SessionRefusal, confine_message},
     sessions::{SessionSignals, Sessions},
 };
-use wharf_cluster::ids::NodeId;
+use crate::core::Core;
+use wharf_cluster::ids::{NodeId, TaskId};
 use wharf_identity::TcpMonitor;
 use wharf_proto::{
     NODE_REMOVED_HEADER,
@@ -136,6 +137,7 @@ impl Sessions {
                 self.wait_for_capacity(key).await;
             }
             confine_message(&self.core.published.state(), key.node, &mut message);
+            mask_secrets(&self.core, &mut message);
             // Each feature of the controller may consume the message. The dispatcher handles it if no feature
             // does.
             let unconsumed = self
@@ -299,5 +301,17 @@ fn convert_refusal(refusal: &SessionRefusal) -> Result<(), Status> {
             Err(Status::failed_precondition(refusal.to_string()))
         }
         SessionRefusal::Invalid(_) => Err(Status::invalid_argument(refusal.to_string())),
+    }
+}
+
+/// Masks secret values in the reasons of tasks, which quote the output of steps, hooks and health checks.
+fn mask_secrets(core: &Core, message: &mut Message) {
+    let Message::Reports(batch) = message else { return };
+    let state = core.published.state();
+    let mut by_service = BTreeMap::new();
+    for report in batch.reports.iter_mut().filter(|report| !report.message.is_empty()) {
+        let Some(task) = report.task.parse::<TaskId>().ok().and_then(|id| state.task(id)) else { continue };
+        let collect = || core.vault.collect_secrets(&state, task.id, /* stack */ "");
+        report.message = by_service.entry(task.service).or_insert_with(collect).mask(&report.message);
     }
 }

@@ -125,6 +125,7 @@ impl LogQuery {
                 no_wait: true,
                 finds_removed: true,
                 all: self.all,
+                masks_secrets: false,
             };
             visitor.api().logs(request).await.map(tonic::Response::into_inner)
         };

@@ -37,6 +37,8 @@ async fn read_log(client: &Client, task: &str) -> Vec<String> {
         tail: Some(MAX_LINES),
         // The failed task may have been removed already.
         finds_removed: true,
+        // Errors end up in the logs of pipelines.
+        masks_secrets: true,
         ..LogsRequest::default()
     };
     let open = |mut api: Api| async move { api.logs(request.clone()).await };

@@ -60,6 +60,19 @@ pub fn check_commands(cluster: &Cluster, image: &str) {
     admin.run_ok(&split("service rm shop_worded"));
 }
 
+/// The error of `apply` quotes the log of a failed task, but not the password in it.
+pub fn check_quoted_lines(cluster: &Cluster, image: &str) {
+    // `sleep` repeats an invalid argument in its error.
+    let service = format!(
+        "image: {image}, entrypoint: [sleep, made.up], restart: always, environment: {{PASSWORD: made.up}}"
+    );
+    let file = cluster.write_file("loud.yaml", &format!("name: loud\nservices: {{web: {{{service}}}}}"));
+    let (_, error) = cluster.run_err(&["apply", "--yes", "-f", &file]);
+    let quoted = error.split_once("last lines of").map_or("", |(_, lines)| lines);
+    assert!(quoted.contains("********") && !quoted.contains("made.up"), "{error}");
+    cluster.run_ok(&split("down loud --yes"));
+}
+
 /// The author of an image that an admin runs gets no host name.
 pub fn check_image_labels(cluster: &Cluster, image: &str) {
     let admin = cluster.docker();

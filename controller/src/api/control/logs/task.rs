@@ -145,6 +145,9 @@ impl TaskLog {
             return StreamResult::Interrupted("the task was removed".to_owned());
         };
         let (name, node_name) = self.names(&state);
+        let stack = name.split('/').next().unwrap_or_default();
+        let secrets =
+            request.masks_secrets.then(|| self.core.vault.collect_secrets(&state, self.task, stack));
         request.target.clone_from(&name);
         let what = What::Logs(TaskLogs { task: self.task.to_string(), options: Some(request) });
         let _place = match self.reserve_stream(node).await {
@@ -169,7 +172,10 @@ impl TaskLog {
                     let task = name.clone();
                     let task_id = task_id.clone();
                     let node = node_name.clone();
-                    let entry = LogEntry { task, task_id, node, ..entry };
+                    let mut entry = LogEntry { task, task_id, node, ..entry };
+                    if let Some(secrets) = &secrets {
+                        entry.line = secrets.mask(&String::from_utf8_lossy(&entry.line)).into();
+                    }
                     if client.send(Ok(entry)).await.is_err() {
                         return StreamResult::ClientGone;
                     }
