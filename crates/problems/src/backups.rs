@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use wharf_cluster::{
+    access::find_volume_owner,
     backup::find_default_start,
     ids::Timestamp,
     model,
@@ -111,7 +112,7 @@ pub fn find_ended_backups_problem(state: &State, volume: &model::Volume, now: Ti
     let title = format!("The backups of {name} have ended");
     let remedies = vec![advise("See the volumes:", &["volume", "ls"])];
     let problem = create_problem(Kind::BackupFailing, name, Severity::Warning, title, &reason, remedies);
-    Some(Problem { stack: volume.stack.as_deref().unwrap_or_default().to_owned(), ..problem })
+    Some(Problem { stack: find_volume_owner(volume).to_owned(), ..problem })
 }
 
 /// Returns a problem for each mounted volume or path that the default backups leave out, until a user

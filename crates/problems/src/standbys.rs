@@ -15,6 +15,7 @@
 use std::time::Duration;
 
 use wharf_cluster::{
+    access::find_volume_owner,
     ids::{NodeId, Timestamp},
     model::{CopyRole, DelayCause, Failover, NodeState, StandbyPhase, Volume, count_lost_seconds},
     standby::{
@@ -64,7 +65,7 @@ pub fn find_standby_problems(state: &State, volume: &Volume, now: Timestamp) -> 
     let problems = recent
         .map(|failover| describe_failover(state, volume, failover))
         .chain(current.into_iter().flatten());
-    let stack = volume.stack.as_deref().unwrap_or_default();
+    let stack = find_volume_owner(volume);
     problems.map(|problem| Problem { stack: stack.to_owned(), ..problem }).collect()
 }
 

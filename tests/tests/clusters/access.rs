@@ -83,6 +83,8 @@ fn each_user_has_exactly_the_rights_of_the_roles() {
     cluster.wait_for_running("shop/docker", 1, 60);
 
     check_visibility(&cluster);
+    let (_, taken) = cluster.docker_as("other").run_err(&["secret", "create", "shop_docker", &file]);
+    assert!(!taken.contains("stack shop") && !taken.contains("deploy:shop"), "{taken}");
     grpc::ask_about_data(&cluster);
     grpc::send_signal_as_viewer(&cluster);
     docker.run_ok(&split("exec grpc true"));

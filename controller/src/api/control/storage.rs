@@ -12,7 +12,7 @@ use crate::{
     core::Core,
 };
 use wharf_cluster::{
-    access::{STACK_LABEL, Subject, find_labelled_stack, label_with_stack},
+    access::{Action, STACK_LABEL, Subject, find_labelled_stack, label_with_stack},
     command::Command,
     model::{DataId, NoticeId, RUN_STACK, ServiceName},
     state::State,
@@ -87,9 +87,11 @@ fn add_file_stack(
     name: &str,
     mut labels: BTreeMap<String, String>,
 ) -> BTreeMap<String, String> {
-    // The owner `RUN_STACK` means that the file belongs to no particular stack.
+    // The owner `RUN_STACK` means that the file belongs to no particular stack. The refusal would name a
+    // stack that the caller may not see.
     if let Some(stack) = file.find_owner(state)
         && stack != RUN_STACK
+        && call.rights().allows(Action::Read, stack)
         && find_labelled_stack(&labels).is_none()
     {
         labels.insert(STACK_LABEL.to_owned(), stack.to_owned());

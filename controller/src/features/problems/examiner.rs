@@ -391,7 +391,9 @@ fn examine_volume(state: &State, volume: &Volume, now: Timestamp) -> Examination
     let overdue =
         find_overdue_time(volume).or_else(|| wharf_problems::find_overdue_default_time(state, volume));
     let overdue = if state.is_silent() { None } else { overdue };
-    let view = crate::access::views::convert_backups(state, volume);
+    let mut view = crate::access::views::convert_backups(state, volume);
+    // A problem without a stack is for everybody, so a volume that no stack declares needs its owner.
+    wharf_cluster::access::find_volume_owner(volume).clone_into(&mut view.stack);
     let mut problem = find_backup_problem(&view, overdue.is_some_and(|time| time <= now), now);
     // If the volume's node is down or drained, name that node as the cause.
     let absence = find_absent_node(state, volume.data.list_homes());
