@@ -518,3 +518,9 @@ impl Level {
     /// A directory below `/etc` or `/usr` is data once a container has written it.
     pub const PROGRAM_DIRECTORIES: Level = Level::TENTH;
 }
+
+/// Features of level 10 for access.
+impl Level {
+    /// After a restore, an untrusted node reports deleted volumes only under the names of its own data.
+    pub const CREDIBLE_DELETED_VOLUMES: Level = Level::TENTH;
+}

@@ -2,7 +2,7 @@
 
 use crate::{
     access::{add_user, parse_rights},
-    standbys::report_volumes,
+    standbys::{recover, report_volumes},
     world::{
         World,
         spec::{replicated, with_volume},
@@ -11,7 +11,7 @@ use crate::{
 use wharf_cluster::{
     command::Command,
     ids::NodeId,
-    model::{DeletedVolumeReport, StackSpec, VolumeSpec},
+    model::{DeletedVolumeReport, StackSpec, TRUST_LABEL, VolumeSpec},
     state::KeepObstacle,
 };
 
@@ -177,4 +177,23 @@ fn the_way_back_is_named_before_and_after_a_new_volume_takes_the_name() {
     let refusal = world.request(undelete(id, VOLUME)).unwrap_err().to_string();
     let steps = format!("wharf volume rm shop_data, and undelete {id:x}");
     assert!(refusal.contains(&steps) && refusal.contains("--as shop_data_old"), "{refusal}");
+}
+
+#[test]
+fn after_a_restore_an_untrusted_node_reports_only_its_own_deleted_volumes() {
+    let (mut world, home) = leave_volume();
+    let (id, ca_cert, ca_key) = Default::default();
+    world.propose(Command::InitCluster { id, ca_cert, ca_key, tokens: [].into() }).unwrap();
+    let other = world.state.nodes().map(|node| node.id).find(|id| *id != home).unwrap();
+    for node in [home, other] {
+        let set = [(TRUST_LABEL.to_owned(), "false".to_owned())].into();
+        world.request(Command::SetNodeLabels { node, set, remove: Vec::new() }).unwrap();
+    }
+    recover(&mut world);
+    report_volumes(&mut world, home, &[VOLUME]);
+    report_volumes(&mut world, other, &[]);
+    for (node, count) in [(other, 0), (home, 1)] {
+        report_deleted(&mut world, node, &[(7, false)]);
+        assert_eq!(world.state.deleted_volumes().count(), count);
+    }
 }

@@ -250,11 +250,17 @@ fn derive_report(state: &State, id: NodeId, volumes: Option<&[DeletedVolumeRepor
         events.extend(follow_report(node, record, reports.remove(&record.id)));
     }
     // The others were deleted after the backup of this state, or in another cluster.
-    if state.was_restored() || state.may_introduce_volumes(node) {
-        let kept = reports.into_values().filter(|report| !report.is_evicted);
-        events.extend(kept.filter_map(|report| adopt(state, id, report)));
-    }
+    let kept = reports.into_values().filter(|report| !report.is_evicted && is_believed(state, node, report));
+    events.extend(kept.filter_map(|report| adopt(state, id, report)));
     events
+}
+
+/// Returns whether a node is believed about a deleted volume that the state does not expect there.
+fn is_believed(state: &State, node: &Node, report: &DeletedVolumeReport) -> bool {
+    let may_have_had_it = || {
+        state.level() < Level::CREDIBLE_DELETED_VOLUMES || state.is_credible_about_volume(node, &report.name)
+    };
+    state.may_introduce_volumes(node) || (state.was_restored() && may_have_had_it())
 }
 
 /// Returns the events for what a node of a deleted volume has reported about it, or has left out.
