@@ -145,10 +145,13 @@ pub(crate) fn remove(kind: AccessKind, name: &str) -> Handler<'_> {
 
 /// Returns the event that stores a record with a new version.
 fn derive_record(state: &State, name: &str, value: AccessValue) -> Event {
-    // A CA rotation waits for the tokens that were created before it. So a token with a new secret gets a new
-    // time of creation.
-    let stored =
-        state.access_record(value.kind(), name).filter(|stored| !has_new_token_text(&stored.value, &value));
+    // A CA rotation waits for the accounts that were created before it. So a token with a new secret, and a
+    // user with a new code, get a new time of creation.
+    let is_reset = |stored: &AccessValue| {
+        has_new_token_text(stored, &value)
+            || (state.level() >= Level::RESET_USERS_ARE_NEW && has_new_user_id(stored, &value))
+    };
+    let stored = state.access_record(value.kind(), name).filter(|stored| !is_reset(&stored.value));
     let created = stored.map_or(state.now(), |stored| stored.created);
     // The version is never 0, because an expected version of 0 stands for a missing record.
     let version = state.next_id().max(1);
@@ -162,6 +165,13 @@ fn has_new_token_text(stored: &AccessValue, changed: &AccessValue) -> bool {
         return false;
     };
     changed.kind == AccountKind::Token && stored.secret != changed.secret
+}
+
+fn has_new_user_id(stored: &AccessValue, changed: &AccessValue) -> bool {
+    let (AccessValue::Account(stored), AccessValue::Account(changed)) = (stored, changed) else {
+        return false;
+    };
+    changed.kind == AccountKind::User && stored.id != changed.id
 }
 
 /// Returns the groups that a record refers to.

@@ -523,4 +523,6 @@ impl Level {
 impl Level {
     /// After a restore, an untrusted node reports deleted volumes only under the names of its own data.
     pub const CREDIBLE_DELETED_VOLUMES: Level = Level::TENTH;
+    /// A user who is reset counts as new, so that a rotation of the authority does not wait for the new code.
+    pub const RESET_USERS_ARE_NEW: Level = Level::TENTH;
 }

@@ -36,8 +36,8 @@ pub struct KnownIdentity<'a> {
     admitted: Timestamp,
 }
 
-/// Returns the time at which an account has got its credentials. The reset of a token sets `created`, and
-/// each login `updated`.
+/// Returns the time at which an account has got its credentials. The reset of a token or a user sets
+/// `created`, and each login `updated`.
 fn find_admission(record: &AccessRecord) -> Timestamp {
     let is_login =
         matches!(&record.value, AccessValue::Account(account) if account.kind == AccountKind::Login);

@@ -21,8 +21,8 @@ use wharf_cluster::{
     handlers::check_command,
     model::{
         AccessKind, AccessValue, Account, AccountKind, ContainerSpec, FileKind, FileSpec, Group, Lifecycle,
-        Mode, Mount, MountKind, NetworkSpec, NetworkUse, Permit, Run, ServiceSpec, StackSpec, Submounts,
-        VolumeSpec,
+        Mode, Mount, MountKind, NetworkSpec, NetworkUse, NewAuthority, Permit, Run, ServiceSpec, StackSpec,
+        Submounts, VolumeSpec,
     },
     state::Rejection,
 };
@@ -384,4 +384,28 @@ fn a_network_that_becomes_external_stays_with_its_users() {
         assert_eq!(refuse(&world, &command), "");
         world.request(command).unwrap();
     }
+}
+
+#[test]
+fn a_rotation_does_not_wait_for_a_user_who_was_reset_since_its_start() {
+    let mut world = World::at_newest_level(1);
+    let (id, ca_cert, ca_key) = Default::default();
+    world.propose(Command::InitCluster { id, ca_cert, ca_key, tokens: [].into() }).unwrap();
+    add_user(&mut world, "ann", "view:shop", &[]);
+    world.run_for(1000);
+    let authority = NewAuthority {
+        ca_cert: String::new(),
+        ca_key: String::new(),
+        hash: String::new(),
+        replaced_hash: String::new(),
+    };
+    world.propose(Command::StartRotation { authority, tokens: [].into() }).unwrap();
+    let is_awaited = |world: &World| {
+        world.state.list_identities().iter().any(|known| known.name == "ann" && known.needs_new_authority)
+    };
+    add_user(&mut world, "ann", "view:blog", &[]);
+    assert!(is_awaited(&world));
+    let account = Account { id: "reset".into(), ..world.state.account("ann").unwrap().1.clone() };
+    store(&mut world, "ann", AccessValue::Account(account));
+    assert!(!is_awaited(&world));
 }
