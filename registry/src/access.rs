@@ -239,6 +239,20 @@ impl Access {
         Ok(Sender::User { rights, checked_repository, scopes })
     }
 
+    /// Returns the reason why the controllers keep a user of the cluster from the images of a repository.
+    pub(crate) async fn find_pull_refusal(
+        &self,
+        sender: &Sender,
+        repository: &str,
+    ) -> Result<Option<String>, LoginError> {
+        match sender {
+            Sender::User { rights, .. } if !rights.is_admin => {
+                self.users.find_pull_refusal(&rights.account, repository).await
+            }
+            _ => Ok(None),
+        }
+    }
+
     /// Returns a password for the holder of a certificate, and the end of its validity. Clients such as
     /// `docker` log in with it.
     pub(crate) async fn issue_password(

@@ -249,8 +249,29 @@ impl Api {
         }
         if let Permission::Use(Action::Pull, repository) = needed {
             self.check_private_images(&sender, repository, remote_content.as_ref(), parts).await?;
+            // Every user may list the names of images.
+            if !matches!(route, Route::Catalog | Route::Tags(_)) {
+                self.check_user_pull(&sender, repository, remote_content.is_some()).await?;
+            }
         }
         Ok(AllowedRequest { sender, remote_content })
+    }
+
+    /// Keeps a user of the cluster from the images of other stacks, unless everyone may pull them.
+    async fn check_user_pull(
+        &self,
+        sender: &Sender,
+        repository: &str,
+        is_cache_request: bool,
+    ) -> Result<(), ApiError> {
+        let refusal = self.access.find_pull_refusal(sender, repository).await;
+        let Some(refusal) = refusal.map_err(token::convert_login_error)? else { return Ok(()) };
+        let anybody = Sender::Anonymous { has_token: false };
+        let needed = Permission::Use(Action::Pull, repository);
+        if self.decide(&anybody, needed, is_cache_request).await? == Decision::Allowed {
+            return Ok(());
+        }
+        Err(ApiError::new(Code::Denied, refusal))
     }
 
     /// Decides whether the sender has a permission, like the function `decide`, with one exception: anonymous
@@ -333,7 +354,8 @@ impl Api {
         let decision =
             self.decide(sender, Permission::Use(Action::Pull, repository), is_cache_request).await?;
         Ok(decision == Decision::Allowed
-            && self.check_private_images(sender, repository, /* content */ None, parts).await.is_ok())
+            && self.check_private_images(sender, repository, /* content */ None, parts).await.is_ok()
+            && self.check_user_pull(sender, repository, is_cache_request).await.is_ok())
     }
 
     /// Executes a request whose sender has the permission for it.

@@ -16,7 +16,7 @@ use crate::{
     leader::{decide::dispatcher::create_registry_settings, dispatcher::Dispatcher},
 };
 use wharf_cluster::{
-    access::{Action, ImageWrite, Refusal, Rights, check_image_write},
+    access::{Action, ImageRead, ImageWrite, Refusal, Rights, check_image_read, check_image_write},
     ids::Timestamp,
     model::HolderRole,
     registry_roles::ReplicaReport,
@@ -129,19 +129,20 @@ async fn report_replica(
 }
 
 async fn check_user(call: &Admitted<'_>, request: CheckUserRequest) -> Result<RegistryRights, Status> {
-    let CheckUserRequest { user, repository } = request;
+    let CheckUserRequest { user, repository, pulled_repository } = request;
     let user = user.ok_or_else(|| Status::invalid_argument("user: is missing"))?;
-    let rights = find_rights(&call.state, &user, &repository, clock::now());
+    let rights = find_rights(&call.state, &user, &repository, &pulled_repository, clock::now());
     Ok(rights.unwrap_or_else(|refusal| RegistryRights { refusal: refusal.0, ..RegistryRights::default() }))
 }
 
 /// Returns what a user may do in a repository. `Err` means that the user has no access at all. `Ok` with a
-/// `refusal` means that the user may read, but may not write to `repository`. An empty `repository` checks no
-/// write.
+/// `refusal` means that the user may not write to `repository`, or not pull from `pulled_repository`. An
+/// empty name is not checked.
 fn find_rights(
     state: &State,
     user: &User,
     repository: &str,
+    pulled_repository: &str,
     now: Timestamp,
 ) -> Result<RegistryRights, Refusal> {
     let found = match user {
@@ -155,9 +156,10 @@ fn find_rights(
     })?;
     let rights = Rights::of_account(state, account);
     rights.check_anywhere(Action::Read)?;
-    let refusal = match repository {
-        "" => None,
-        repository => check_image_write(state, &rights, ImageWrite::Repository(repository)).err(),
+    let refusal = match (repository, pulled_repository) {
+        ("", "") => None,
+        ("", pulled) => check_image_read(state, &rights, ImageRead::Repository(pulled)).err(),
+        (repository, _) => check_image_write(state, &rights, ImageWrite::Repository(repository)).err(),
     };
     Ok(RegistryRights {
         account: account.id.to_string(),

@@ -186,7 +186,7 @@ async fn a_lying_replica_gets_no_role_and_nothing_after_its_revocation() {
         assert_eq!((roles.primary, roles.epoch, roles.in_sync), (Some(primary.clone()), 0, Vec::new()));
     }
     let user = Some(v1::check_user_request::User::Account("nobody".to_owned()));
-    let question = v1::CheckUserRequest { user, repository: String::new() };
+    let question = v1::CheckUserRequest { user, ..Default::default() };
     assert!(!liar.check_user(question.clone()).await.unwrap().into_inner().is_admin);
 
     let credentials = CredentialsCell::new(cluster.context().credentials().unwrap());

@@ -155,7 +155,8 @@ pub(crate) enum Decision {
 /// * controllers, admins and registries may do everything
 /// * nodes may pull everything, and make the changes that the leader has requested
 /// * accounts may use the repositories in their grants
-/// * users of the cluster may pull everything, and make the changes that the controllers allow
+/// * users of the cluster may list everything, and make the changes that the controllers allow; for the
+///   content of images, the caller also has to ask `Access::find_pull_refusal`
 pub(crate) fn decide(anonymous: AnonymousAccess, sender: &Sender, needed: Permission<'_>) -> Decision {
     let is_open = match anonymous {
         AnonymousAccess::None => false,

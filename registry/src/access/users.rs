@@ -47,8 +47,27 @@ impl Users {
         user: User,
         repository: &str,
     ) -> Result<Arc<RegistryRights>, LoginError> {
+        let repository = repository.to_owned();
+        self.ask(CheckUserRequest { user: Some(user), repository, pulled_repository: String::new() }).await
+    }
+
+    /// Returns the reason why the account with this id may not pull from a repository, if there is one.
+    pub(super) async fn find_pull_refusal(
+        &self,
+        account: &str,
+        repository: &str,
+    ) -> Result<Option<String>, LoginError> {
+        let request = CheckUserRequest {
+            user: Some(User::Account(account.to_owned())),
+            repository: String::new(),
+            pulled_repository: repository.to_owned(),
+        };
+        let rights = self.ask(request).await?;
+        Ok((!rights.refusal.is_empty()).then(|| rights.refusal.clone()))
+    }
+
+    async fn ask(&self, request: CheckUserRequest) -> Result<Arc<RegistryRights>, LoginError> {
         let dialer = self.dialer.as_ref().ok_or(LoginError::Rejected(NO_CLUSTER.into()))?;
-        let request = CheckUserRequest { user: Some(user), repository: repository.to_owned() };
         let answer = tokio::time::timeout(TIMEOUT, self.find_answer(dialer, request)).await;
         let rights = answer.unwrap_or_else(|_| Err(anyhow!("none responded within {} s", TIMEOUT.as_secs())));
         match rights.map_err(|error| LoginError::Unavailable(error.to_string()))? {
@@ -89,5 +108,5 @@ fn create_key(request: &CheckUserRequest) -> Digest {
         None => ("", ""),
     };
     // Only the last part can contain spaces.
-    Digest::of(format!("{kind} {} {text}", request.repository).as_bytes())
+    Digest::of(format!("{kind} {} {} {text}", request.repository, request.pulled_repository).as_bytes())
 }

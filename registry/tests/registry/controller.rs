@@ -78,11 +78,12 @@ impl RegistryApi for Controller {
         request: Request<CheckUserRequest>,
     ) -> Result<Response<RegistryRights>, Status> {
         self.members.lock().as_ref().ok_or_else(|| Status::unavailable("no leader"))?;
-        let CheckUserRequest { user, repository } = request.into_inner();
+        let CheckUserRequest { user, repository, pulled_repository } = request.into_inner();
         let (User::Account(key) | User::Token(key)) = user.unwrap();
         let account = self.users.lock().get(&key).cloned().unwrap_or_default();
         let refusal = match &*account {
             "" => "no such user",
+            _ if pulled_repository == "bank" => "not your image",
             own if repository.is_empty() || repository == own => "",
             _ => "not your stack",
         };

@@ -194,3 +194,20 @@ async fn the_reset_of_a_token_ends_its_certificates_passwords_and_bearer_tokens(
         setup.wait_for_status(login, StatusCode::OK).await;
     }
 }
+
+#[tokio::test]
+async fn a_user_neither_pulls_nor_mounts_what_the_controllers_refuse() {
+    let setup = Setup::start().await;
+    let [admin, ..] = setup.log_in(Role::Admin, "a1").await;
+    assert_eq!(setup.push(&admin, "bank").await.status(), StatusCode::CREATED);
+    let digest = sha256(b"content");
+    let [certificate, password, _] = setup.log_in(Role::User, "shop").await;
+    for login in [certificate, password] {
+        let refused = setup.get(&login, &format!("/v2/bank/blobs/{digest}")).send().await.unwrap();
+        assert_eq!(refused.status(), StatusCode::FORBIDDEN);
+        assert!(refused.text().await.unwrap().contains("not your image"));
+        // The registry asks for an upload instead.
+        let mount = setup.post(&login, &format!("/v2/shop/blobs/uploads/?mount={digest}&from=bank"));
+        assert_eq!(mount.send().await.unwrap().status(), StatusCode::ACCEPTED);
+    }
+}

@@ -5,8 +5,8 @@
 //! setting, and the user may use all objects that the spec names.
 
 use super::{
-    Action, Refusal, Rights, Subject, check_late_permits, check_registry_call, find_service_owner,
-    find_socket_rights,
+    Action, ImageRead, Refusal, Rights, Subject, check_image_read, check_late_permits, check_registry_call,
+    find_service_owner, find_socket_rights,
     missing_permits::add_missing_permits,
     objects::{check_network, check_references, check_volume},
     permits::check_privileges,
@@ -15,6 +15,7 @@ use super::{
 };
 use crate::{
     ids::TaskId,
+    level::Level,
     model::{
         ContainerSpec, FileKind, Mode, RUN_STACK, Service, ServiceName, ServiceSpec, StackSpec,
         expand::list_used_labels, find_owner, image_registry,
@@ -179,9 +180,13 @@ impl<'a> User<'a> {
     ) -> Result<(), Refusal> {
         let User { state, rights } = *self;
         let stack = find_service_owner(name, spec);
-        container
-            .list_images()
-            .try_for_each(|image| check_registry_call(state, rights, image_registry(image)))?;
+        for image in container.list_images() {
+            check_registry_call(state, rights, image_registry(image))?;
+            // The state machine of earlier levels makes this check too, and must decide as it did.
+            if state.level() >= Level::OWNED_IMAGES {
+                check_image_read(state, rights, ImageRead::Pull(image))?;
+            }
+        }
         if let Some(gained) = find_socket_rights(state, container).filter(|gained| !rights.includes(gained)) {
             return Err(Refusal::new(format!(
                 "{} would have {gained} through Docker's socket, and you have {rights}",

@@ -1,4 +1,4 @@
-//! Decides who may write images. Everybody with a role may pull them.
+//! Decides who may write images. `image_reads.rs` decides who may download them.
 //!
 //! A repository belongs to the stack at the beginning of its name: `shop/web` and `shop-web` belong to
 //! `shop`. A user who may deploy that stack may write the repository. Other repositories, and pushes to
@@ -148,13 +148,13 @@ pub fn find_image_store(state: &State) -> Option<&str> {
 
 /// Returns the registry and the repository in the name of an image: `ghcr.io` and `shop/web` for
 /// `ghcr.io/shop/web:1`.
-fn split_name(name: &str) -> (&str, &str) {
+pub(super) fn split_name(name: &str) -> (&str, &str) {
     let path = explicit_registry(name).map_or(name, |host| &name[host.len() + 1..]);
     (image_registry(name), path.split([':', '@']).next().unwrap_or(path))
 }
 
 /// Returns a repository of Docker Hub as users write it: `nginx` for `library/nginx`.
-fn shorten(repository: &str) -> &str {
+pub(super) fn shorten(repository: &str) -> &str {
     repository.strip_prefix("library/").filter(|rest| !rest.contains('/')).unwrap_or(repository)
 }
 
@@ -260,7 +260,7 @@ fn check_followers(state: &State, rights: &Rights, repository: &str) -> Result<(
 /// Returns whether a first path component is reserved for the cluster itself. `docker` holds the images of
 /// the Docker endpoint. A host name such as `docker.io`, `localhost` or `reg_5000` (for `reg:5000`) holds
 /// copies from another registry.
-fn is_reserved(first: &str) -> bool {
+pub(super) fn is_reserved(first: &str) -> bool {
     let is_port = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     matches!(first, "docker" | "localhost")
         || first.contains('.')
@@ -269,7 +269,7 @@ fn is_reserved(first: &str) -> bool {
 
 /// Returns the stack that owns a name without a slash: the longest prefix that is an existing stack, or a
 /// stack that the caller may deploy. So `shop-eu-web` belongs to `shop`, unless there is a stack `shop-eu`.
-fn find_flat_owner<'a>(state: &State, rights: &Rights, name: &'a str) -> Option<&'a str> {
+pub(super) fn find_flat_owner<'a>(state: &State, rights: &Rights, name: &'a str) -> Option<&'a str> {
     let parts = name.rmatch_indices(['-', '_']).map(|(end, _)| &name[..end]);
     std::iter::once(name)
         .chain(parts)
@@ -278,7 +278,7 @@ fn find_flat_owner<'a>(state: &State, rights: &Rights, name: &'a str) -> Option<
 
 /// Returns whether a stack of this name exists, or owns a single container, such as one that Docker Compose
 /// has created for a project of this name. Single containers are stored as services of `RUN_STACK`.
-fn is_in_use(state: &State, stack: &str) -> bool {
+pub(super) fn is_in_use(state: &State, stack: &str) -> bool {
     state.stack(stack).is_some()
         || state.services_of(RUN_STACK).any(|run| find_service_owner(&run.name, &run.spec) == stack)
 }

@@ -18,7 +18,7 @@ use crate::{
 use std::{fmt, path::Path};
 
 /// All kinds of privileges: the word in a permit, the name of its value if it has one, and what it allows.
-pub const PRIVILEGE_KINDS: [(&str, &str, &str); 36] = [
+pub const PRIVILEGE_KINDS: [(&str, &str, &str); 37] = [
     ("all", "", "everything in this table, except the objects of other stacks"),
     ("privileged", "", "privileged containers, commands and hooks"),
     ("host-network", "", "the node's network, also in builds"),
@@ -49,6 +49,7 @@ pub const PRIVILEGE_KINDS: [(&str, &str, &str); 36] = [
     ("subnet", "CIDR", "a network outside of the range that wharf network pool shows"),
     ("cni", "NAME", "a network of CNI plugins"),
     ("push", "REPOSITORY", "images of this name, which belongs to no stack of the user"),
+    ("pull", "REPOSITORY", "images of another stack"),
     ("network", "NAME", "a network of another stack"),
     ("volume", "NAME", "a volume of another stack"),
     ("volume-id", "ID", "existing storage of a CSI driver, with x-wharf-id"),
@@ -60,7 +61,7 @@ pub const PRIVILEGE_KINDS: [(&str, &str, &str); 36] = [
 /// Kind of the privilege to have a priority above 0.
 const HIGH_PRIORITY: &str = "high-priority";
 /// Kinds that name objects of other stacks.
-const OBJECT_KINDS: [&str; 6] = ["network", "volume", "volume-id", "secret", "config", "middleware"];
+const OBJECT_KINDS: [&str; 7] = ["pull", "network", "volume", "volume-id", "secret", "config", "middleware"];
 /// Other kinds that give no root on a node. They take resources or names that others may need, or reach
 /// servers.
 const KINDS_WITHOUT_ROOT: [&str; 10] = [

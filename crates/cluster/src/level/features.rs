@@ -525,4 +525,6 @@ impl Level {
     pub const CREDIBLE_DELETED_VOLUMES: Level = Level::TENTH;
     /// A user who is reset counts as new, so that a rotation of the authority does not wait for the new code.
     pub const RESET_USERS_ARE_NEW: Level = Level::TENTH;
+    /// A user gives a service the image of another stack only with a permit.
+    pub const OWNED_IMAGES: Level = Level::TENTH;
 }

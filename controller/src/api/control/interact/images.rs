@@ -15,8 +15,8 @@ use tonic::Status;
 use crate::access::refuse;
 use wharf_cluster::{
     access::{
-        Action, ImageWrite, Privilege, Refusal, Rights, check_image_write, check_registry_call,
-        find_image_store, is_permitted_for, list_local_registries, may_refresh_image,
+        Action, ImageRead, ImageWrite, Privilege, Refusal, Rights, check_image_read, check_image_write,
+        check_registry_call, find_image_store, is_permitted_for, list_local_registries, may_refresh_image,
     },
     model::image_registry,
     state::State,
@@ -40,6 +40,10 @@ pub(super) fn check_image_interaction(state: &State, rights: &Rights, what: &Wha
             _ => find_remote_image(request).map_or("", image_registry),
         };
         check_registry_call(state, rights, host).map_err(refuse)?;
+        list_reads(request)
+            .into_iter()
+            .try_for_each(|read| check_image_read(state, rights, read))
+            .map_err(refuse)?;
     }
     // Non-admin users may use only the store of the cluster's own endpoint of Docker's API.
     if store.is_some_and(|store| Some(store) != find_image_store(state)) {
@@ -47,6 +51,17 @@ pub(super) fn check_image_interaction(state: &State, rights: &Rights, what: &Wha
         return Err(refuse(Refusal::new(message.to_owned())));
     }
     writes.into_iter().try_for_each(|write| check_image_write(state, rights, write)).map_err(refuse)
+}
+
+/// Returns the images whose content an action hands to the client, or brings to the image store.
+fn list_reads(action: &ImageAction) -> Vec<ImageRead<'_>> {
+    match &action.what {
+        Some(image_action::What::Save(save)) => {
+            save.images.iter().map(|text| ImageRead::Store(text)).collect()
+        }
+        Some(image_action::What::Pull(pull)) => vec![ImageRead::Pull(&pull.name)],
+        _ => Vec::new(),
+    }
 }
 
 /// Rights that an interaction needs.
@@ -253,6 +268,14 @@ mod tests {
                 assert!(!allows("deploy:*", &what), "{what:?}");
             }
         }
+    }
+
+    #[test]
+    fn a_viewer_saves_no_image_by_its_id() {
+        let save = wharf_proto::v1::SaveImages { images: vec!["nginx".to_owned(), "3f57".to_owned()] };
+        let what = in_store(STORE, Image::Save(save));
+        let allows = |roles| check_image_interaction(&create_state(), &parse_rights(roles), &what).is_ok();
+        assert!(allows("deploy:shop") && !allows("view:*"));
     }
 
     #[test]

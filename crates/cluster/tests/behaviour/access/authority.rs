@@ -9,8 +9,8 @@ use crate::world::{World, spec::volume_mount};
 use std::sync::Arc;
 use wharf_cluster::{
     access::{
-        ImageWrite, Privilege, check_authorship, check_image_write, check_source_images,
-        describe_exposed_images, hide_foreign_names,
+        ImageRead, ImageWrite, Privilege, check_authorship, check_image_read, check_image_write,
+        check_source_images, describe_exposed_images, hide_foreign_names,
     },
     backup::check_scheduled_path,
     command::{Command, SourceChange},
@@ -124,6 +124,38 @@ fn create_world_with_registry() -> World {
         .propose(Command::SetRegistry { host, mirrors: None, plain_http: None, default: None, cache })
         .unwrap();
     world
+}
+
+#[test]
+fn the_images_of_a_stack_are_for_its_operators_and_for_stacks_that_may_run_them() {
+    let mut world = create_world_with_registry();
+    deploy(&mut world, "admin", create_stack("bank", create_service(|_| {})));
+    let allows =
+        |world: &World, roles, read| check_image_read(&world.state, &parse_rights(roles), read).is_ok();
+    let of_bank = [
+        ImageRead::Repository("bank/web"),
+        ImageRead::Repository("bank-web"),
+        ImageRead::Store("bank-web:1"),
+        ImageRead::Store("r.test/bank/web:1"),
+    ];
+    for read in of_bank {
+        assert!(allows(&world, "operate:bank", read), "{read:?}");
+        assert!(!allows(&world, "view:*", read) && !allows(&world, USER, read), "{read:?}");
+    }
+    for read in [ImageRead::Repository("docker/images"), ImageRead::Store("sha256:3f")] {
+        assert!(allows(&world, USER, read) && !allows(&world, "view:*", read), "{read:?}");
+    }
+    for open in ["base/python", "docker.io/library/nginx"] {
+        assert!(allows(&world, "view:blog", ImageRead::Repository(open)), "{open}");
+    }
+
+    let refusal = refuse(&world, &apply(create_web("r.test/bank/web:1")));
+    assert!(refusal.ends_with("wharf permit add shop pull:bank/web"), "{refusal}");
+    deploy(&mut world, "admin", create_web("r.test/bank/web:1"));
+    assert_eq!(refuse(&world, &apply(create_web("r.test/bank/web:2"))), "");
+    permit(&mut world, "shop", &["pull:bank/*"]);
+    let base = ImageRead::Repository("bank/base");
+    assert!(allows(&world, USER, base) && !allows(&world, "view:shop", base));
 }
 
 #[test]
