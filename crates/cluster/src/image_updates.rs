@@ -2,7 +2,7 @@
 //! range of versions. The leader executes the decisions (`controller/src/features/image_updates.rs`):
 //!
 //! 1. When `is_check_due`, it asks the registry, and records the new images as *candidates*.
-//! 2. A candidate waits for its minimum age, the maintenance window, and a healthy service
+//! 2. A candidate waits for its minimum age, the maintenance window, and a service that runs or keeps failing
 //!    (`find_due_image`).
 //! 3. Unless the update is a risk for data (`find_data_obstacle`), the leader backs up the volumes
 //!    (`list_volumes_to_back_up`), and proposes the update (`create_update`).
@@ -38,10 +38,13 @@ use crate::{
     ids::Timestamp,
     level::Level,
     model::{
-        ExcludedImage, Exclusion, ImageCandidate, ImageCheckResult, ImageParts, ImagePolicy, Service,
-        TaskState, has_same_digest, strip_digest,
+        DesiredState, ExcludedImage, Exclusion, ImageCandidate, ImageCheckResult, ImageParts, ImagePolicy,
+        Service, Task, TaskState, has_same_digest, strip_digest,
     },
-    state::{State, dependency::is_one_shot},
+    state::{
+        State,
+        dependency::{find_unmet, is_one_shot},
+    },
     update_policy::{find_active_policy, find_policy, list_companions},
 };
 use advice::{create_update_command, list_update_commands};
@@ -54,6 +57,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(5 * 60);
 const MAX_OBSTACLE_LENGTH: usize = 700;
 /// Largest number of higher versions whose age the cluster tracks.
 const MAX_VERSIONS: usize = 8;
+/// Number of restarts in a row from which a service counts as failing.
+const FAILING_RESTARTS: u32 = 2;
 
 /// Progress of a service towards its newest image.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -337,7 +342,7 @@ fn assess_images(state: &State, service: &Service, policy: &ImagePolicy, now: Ti
             list_update_commands(state, service, &chosen.image),
         );
     }
-    match find_obstacle(state, service).or_else(|| policy.describe_closed_window(now)) {
+    match find_obstacle(state, service, &chosen.image).or_else(|| policy.describe_closed_window(now)) {
         Some(message) => Assessment::new(Stage::Waiting, &chosen.image, chosen.seen, message),
         None => Assessment::new(Stage::Due, &chosen.image, chosen.seen, ""),
     }
@@ -432,9 +437,9 @@ fn assess_excluded(service: &Service, ExcludedImage { image, reason }: &Excluded
     assessment.with_remedy("narrow the range, or take it", [create_update_command(service, image)])
 }
 
-/// Returns why a service is not ready for an update. In these situations, the result of the rollout would not
-/// tell whether the new image works.
-fn find_obstacle(state: &State, service: &Service) -> Option<String> {
+/// Returns why a service is not ready for an update to `image`. In these situations, the result of the
+/// rollout would not tell whether the new image works.
+fn find_obstacle(state: &State, service: &Service, image: &str) -> Option<String> {
     if let Some(reason) = state.explain_stop(&service.name.stack) {
         return Some(reason);
     }
@@ -445,12 +450,34 @@ fn find_obstacle(state: &State, service: &Service) -> Option<String> {
         let mut tasks = state.tasks_of(service.id);
         tasks.any(|task| task.is_wanted() && task.status.state == TaskState::Running)
     };
+    // The publisher has taken the failed image back, but that may have converted the data.
+    let installed = service.image_history.installed.as_ref();
+    let is_way_back =
+        service.is_paused() && installed.is_some_and(|installed| has_same_digest(&installed.replaced, image));
     match state.services_of(&service.name.stack).find(is_changing) {
         Some(other) => Some(format!("the tasks of {} are being replaced", other.name)),
         None if is_one_shot(state, service) => {
             Some("it gets a new image together with the service that waits for it".to_owned())
         }
+        // A service that is down has little to lose, and the new image may be its correction.
+        None if !is_way_back && !is_running() && keeps_failing(state, service) => None,
         None if service.is_paused() => Some("the last update of the service has stopped".to_owned()),
         None => (!is_running()).then(|| "the service has no running task".to_owned()),
     }
+}
+
+/// Returns whether the tasks of a service fail, and wait neither for a node nor for another service.
+fn keeps_failing(state: &State, service: &Service) -> bool {
+    let shows_failure = |task: &Task| {
+        let status = &task.status;
+        if task.is_wanted() {
+            status.state != TaskState::Pending && (status.unhealthy || task.restarts >= FAILING_RESTARTS)
+        } else {
+            // It has no successor.
+            task.desired <= DesiredState::Running
+                && status.state == TaskState::Failed
+                && !state.blames_node(task)
+        }
+    };
+    state.tasks_of(service.id).any(|task| shows_failure(task)) && find_unmet(state, service).is_none()
 }

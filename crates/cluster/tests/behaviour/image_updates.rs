@@ -4,7 +4,7 @@ use crate::{
     access::permit,
     world::{
         World,
-        spec::{job, modify, replicated},
+        spec::{job, modify, replicated, restart_policy},
     },
 };
 use wharf_cluster::{
@@ -16,7 +16,9 @@ use wharf_cluster::{
         keep_followed_images, list_names_to_check, list_volumes_to_back_up,
     },
     level::Level,
-    model::{ImageCheckResult, ImageLabels, ImagePolicy, RolloutState, ServiceSpec, StackSpec},
+    model::{
+        ImageCheckResult, ImageLabels, ImagePolicy, RestartCondition, RolloutState, ServiceSpec, StackSpec,
+    },
     update_policy::find_policy,
     versions::VersionRange,
 };
@@ -199,6 +201,43 @@ fn a_failed_image_is_rolled_back_and_not_tried_again() {
     world.request(Command::UndoRollout { service: WEB.parse().unwrap(), to: None }).unwrap();
     world.run_for(1000);
     assert_eq!(check(&mut world, &["web:1@c"]), "web:1@b");
+}
+
+/// Returns a service whose tasks are restarted after a second, at most `max_attempts` times.
+fn follow_with_restarts(image: &str, max_attempts: Option<u32>) -> ServiceSpec {
+    modify(follow(image, &[]), |spec| {
+        spec.template.restart = restart_policy(RestartCondition::Any, 1000, max_attempts);
+    })
+}
+
+#[test]
+fn a_service_that_keeps_failing_gets_its_correction() {
+    for max_attempts in [None, Some(1)] {
+        let mut world = start(follow_with_restarts("web:1@failing", max_attempts));
+        world.run_for(60_000);
+        check(&mut world, &["web:1@b"]);
+        world.run_for(60_000);
+        assert_eq!(world.running_images(WEB), ["web:1@b"; 2], "{max_attempts:?}");
+    }
+}
+
+#[test]
+fn a_correction_that_fails_does_not_keep_the_next_one_away() {
+    let mut world = World::at_newest_level(1);
+    world.failing = false;
+    world.apply("shop", vec![("web", follow_with_restarts("web:1@failing-later", None))]).unwrap();
+    world.run_for(60_000);
+    world.failing = true;
+    for task in world.running(WEB) {
+        world.agents.get_mut(&task.node.unwrap()).unwrap().fail(task.id, world.now);
+    }
+    world.run_for(60_000);
+    check(&mut world, &["web:1@failing-too"]);
+    world.run_for(60_000);
+    assert!(world.service(WEB).is_paused(), "{:?}", world.service(WEB).rollout);
+    check(&mut world, &["web:1@c"]);
+    world.run_for(60_000);
+    assert_eq!(world.running_images(WEB), ["web:1@c"; 2]);
 }
 
 #[test]
