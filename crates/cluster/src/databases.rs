@@ -34,6 +34,11 @@ pub(crate) fn is_database(image: &str) -> bool {
     find_numbering(image).is_some()
 }
 
+/// Returns whether `image` is PostgreSQL, with or without an extension.
+pub(crate) fn is_postgres(image: &str) -> bool {
+    matches!(find_numbering(image), Some(Numbering::Postgres | Numbering::PostgresExtension))
+}
+
 impl Numbering {
     /// Returns how many numbers the major version has that begins with `numbers`.
     fn count_numbers(self, numbers: &[u64]) -> usize {
@@ -76,7 +81,8 @@ pub fn describe_major_upgrade(images: [(&str, &str); 2]) -> Option<String> {
     }
     let [before, after] = images.map(|(image, version)| {
         let of_tag = numbering.parse_major(ImageParts::split(image).tag);
-        let named = numbering.parse_major(version);
+        // The image of an extension names the version of PostgreSQL.
+        let named = if is_postgres(image) { Numbering::Postgres } else { numbering }.parse_major(version);
         if named.len() > of_tag.len() && named.starts_with(&of_tag) { named } else { of_tag }
     });
     let known = before.len().min(after.len());
