@@ -28,7 +28,7 @@ pub use advice::Advice;
 pub use choice::{ImageVariant, Question, RegistryAnswers, Variants, choose_images, list_platforms};
 pub use kept_images::keep_followed_images;
 pub use named_versions::find_named_version;
-pub use outdated::{Restriction, find_restriction, select_higher_tags};
+pub use outdated::{HigherTag, Restriction, choose_higher_tags, find_restriction, select_higher_tags};
 
 use crate::{
     access::{Refusal, are_updates_guarded},

@@ -31,9 +31,20 @@ fn publish(cluster: &Cluster, image: &str, names: &[&str]) {
 /// Builds an image that names its version as the official one does.
 fn publish_database(cluster: &Cluster, base: &str, tag: &str, version: &str) {
     std::fs::create_dir_all(cluster.path("db")).expect("a directory can be created");
-    cluster.write_file("db/Dockerfile", &format!("FROM {base}\nENV PG_VERSION={version}-1.pgdg120+1\n"));
+    // Only a layer gives the image the time of its build.
+    let steps = format!("FROM {base}\nCOPY Dockerfile /\nENV PG_VERSION={version}-1.pgdg120+1\n");
+    cluster.write_file("db/Dockerfile", &steps);
     let image = format!("{}/postgres:{tag}", cluster.registry_address());
     cluster.run_ok(&["image", "build", "--node", "a1", "-t", &image, &cluster.path("db")]);
+}
+
+/// Builds an image that says it is from 2021.
+fn publish_abandoned(cluster: &Cluster, base: &str, name: &str) {
+    std::fs::create_dir_all(cluster.path("abandoned")).expect("a directory can be created");
+    cluster.write_file("abandoned/Dockerfile", &format!("FROM {base}\nENV ABANDONED=yes\n"));
+    let (image, context) = (format!("{}/{name}", cluster.registry_address()), cluster.path("abandoned"));
+    let time = "SOURCE_DATE_EPOCH=1635681600";
+    cluster.run_ok(&["image", "build", "--node", "a1", "--build-arg", time, "-t", &image, &context]);
 }
 
 fn read_row(cluster: &Cluster, service: &str) -> Value {
@@ -78,6 +89,8 @@ fn a_stack_gets_the_new_images_of_its_tags_in_one_release() {
     publish(&cluster, &new, &["cache:2.0-alpine", "cache:3.0"]);
     publish_database(&cluster, &old, "17", "17.4");
     publish_database(&cluster, &old, "18", "18.0");
+    publish_abandoned(&cluster, &old, "postgres:20");
+    assert_eq!(read_row(&cluster, "wiki/db")["higher_tags"], serde_json::json!(["18"]));
     let table = cluster.run_line("outdated");
     expect_parts(&table, &["2.3 -> 2.4", "17.2 -> 17.4", "1.2-alpine, 2.0-alpine", "wharf update wiki"]);
     expect_parts(&table, &["18 is a new major version", "its file names a digest"]);

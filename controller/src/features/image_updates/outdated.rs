@@ -24,8 +24,8 @@ use crate::{
 use wharf_cluster::{
     access::{Action, check_registry_call},
     image_updates::{
-        Question, RegistryAnswers, Restriction, choose_images, describe_major_upgrade, find_restriction,
-        list_platforms, select_higher_tags,
+        HigherTag, Question, RegistryAnswers, Restriction, choose_higher_tags, choose_images,
+        describe_major_upgrade, find_restriction, list_platforms,
     },
     model::{Exclusion, ImageFindings, ImageParts, ImagePolicy, image_registry},
     releases::find_rolled_back_build,
@@ -106,7 +106,7 @@ impl Survey<'_> {
         let has_new_step_image = self.check_steps(&mut row).await;
         let is_skipped = restriction.is_some_and(|found| !found.has_tag_to_check());
         if !is_skipped {
-            let (own, higher) = tokio::join!(self.find_new_image(), self.find_higher_tags());
+            let (own, higher) = tokio::join!(self.find_new_image(), Box::pin(self.find_higher_tags()));
             let mut explain = |lack: Lack| match lack {
                 Lack::Pending => {
                     row.is_pending = true;
@@ -219,10 +219,13 @@ impl Survey<'_> {
         row.new_image = new_image;
     }
 
-    fn add_higher_tags(&self, row: &mut ServiceImages, successors: &[String]) {
-        let ImageParts { repository, tag, .. } = ImageParts::split(self.get_image());
-        for higher in select_higher_tags(tag, successors) {
-            let higher = escape_value(higher);
+    fn add_higher_tags(&self, row: &mut ServiceImages, tags: &[HigherTag]) {
+        let repository = ImageParts::split(self.get_image()).repository;
+        for HigherTag { tag, is_compared } in tags {
+            let higher = escape_value(tag);
+            if !is_compared {
+                row.notes.push(format!("the image of {higher} could not be read, so it may be an older one"));
+            }
             let image = format!("{repository}:{higher}");
             row.notes.extend(describe_major_upgrade([(self.get_image(), ""), (image.as_str(), "")]));
             row.file_images.push(image);
@@ -246,40 +249,73 @@ impl Survey<'_> {
                     let digest = self.resolve(&name, self.max_age.min(since_change)).await?;
                     answers.digests.insert(name, Some(digest));
                 }
-                Err(Question::Variants(image)) if platforms.is_empty() => {
-                    answers.variants.insert(image, None);
-                }
                 Err(Question::Variants(image)) => {
-                    let request = ProbeImage {
-                        name: image.clone(),
-                        versions: String::new(),
-                        platforms: platforms.clone(),
-                    };
-                    let variants = match self.ask(request, self.max_age).await {
-                        Ok(Reply::Variants(reply)) => Some(reply.variants),
-                        Err(Lack::Pending) => return Err(Lack::Pending),
-                        // The registry may have deleted the image, or limit pulls. The digests then decide.
-                        _ => None,
-                    };
-                    let first = variants.as_ref().and_then(|variants| variants.values().next());
-                    if let Some(named) = first.filter(|variant| !variant.version.is_empty()) {
-                        versions.insert(image.clone(), escape_value(&named.version));
+                    if let Some(version) = self.read_image(&image, &platforms, &mut answers).await? {
+                        versions.insert(image, version);
                     }
-                    let variants = variants.map(|variants| {
-                        variants.into_iter().map(|(platform, variant)| (platform, variant.into())).collect()
-                    });
-                    answers.variants.insert(image, variants);
                 }
             }
         }
     }
 
-    async fn find_higher_tags(&self) -> Result<Vec<String>, Lack> {
+    /// Adds the variants of an image to `answers`. Returns the version that it names.
+    async fn read_image(
+        &self,
+        image: &str,
+        platforms: &[String],
+        answers: &mut RegistryAnswers,
+    ) -> Result<Option<String>, Lack> {
+        if platforms.is_empty() {
+            answers.variants.insert(image.to_owned(), None);
+            return Ok(None);
+        }
+        let request =
+            ProbeImage { name: image.to_owned(), versions: String::new(), platforms: platforms.to_vec() };
+        let variants = match self.ask(request, self.max_age).await {
+            Ok(Reply::Variants(reply)) => Some(reply.variants),
+            Err(Lack::Pending) => return Err(Lack::Pending),
+            // The registry may have deleted the image, or limit pulls. The digests then decide.
+            _ => None,
+        };
+        let first = variants.as_ref().and_then(|variants| variants.values().next());
+        let version =
+            first.filter(|variant| !variant.version.is_empty()).map(|named| escape_value(&named.version));
+        let variants = variants.map(|variants| {
+            variants.into_iter().map(|(platform, variant)| (platform, variant.into())).collect()
+        });
+        answers.variants.insert(image.to_owned(), variants);
+        Ok(version)
+    }
+
+    async fn find_higher_tags(&self) -> Result<Vec<HigherTag>, Lack> {
         let version = Version::parse(ImageParts::split(self.get_image()).tag);
         if version.is_none_or(|version| version.has_unique_suffix()) {
             return Ok(Vec::new());
         }
-        Ok(self.list_tags().await?.tags)
+        self.choose_among(self.list_tags().await?.tags).await
+    }
+
+    /// Returns the tags to offer among `tags`, which begin with the highest.
+    async fn choose_among(&self, tags: Vec<String>) -> Result<Vec<HigherTag>, Lack> {
+        let service = self.inquiry.service;
+        let platforms = list_platforms(self.state, service);
+        let mut answers = RegistryAnswers { tags, ..RegistryAnswers::default() };
+        loop {
+            match choose_higher_tags(service, &platforms, &answers) {
+                Ok(chosen) => return Ok(chosen),
+                Err(Question::Digest(name)) => {
+                    let digest = match self.resolve(&name, self.max_age).await {
+                        Err(Lack::Pending) => return Err(Lack::Pending),
+                        // One broken tag must not fail every check of the service.
+                        result => result.ok(),
+                    };
+                    answers.digests.insert(name, digest);
+                }
+                Err(Question::Variants(image)) => {
+                    self.read_image(&image, &platforms, &mut answers).await?;
+                }
+            }
+        }
     }
 
     /// Names the images that name no version themselves after their other tags: `2.4` for the image of `2`.

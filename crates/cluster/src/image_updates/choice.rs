@@ -29,7 +29,7 @@ const MAX_STEP_BACK: Duration = Duration::from_secs(180 * 24 * 3600);
 /// The year 2000. Reproducible builds state a fixed time before it, which says nothing about their age.
 const FIRST_REAL_TIME: Timestamp = Timestamp(946_684_800_000);
 /// Largest number of rounds of one check. It is limited because each new image costs a pull.
-const MAX_ROUNDS: usize = 12;
+pub(super) const MAX_ROUNDS: usize = 12;
 /// Longest label in the state, in characters.
 const MAX_LABEL_LENGTH: usize = 100;
 
@@ -74,12 +74,12 @@ pub enum Question {
 
 impl RegistryAnswers {
     /// Returns `name@digest`, or `None` if the registry has no image of this name.
-    fn find_image(&self, name: &str) -> Result<Option<String>, Question> {
+    pub(super) fn find_image(&self, name: &str) -> Result<Option<String>, Question> {
         let digest = self.digests.get(name).ok_or_else(|| Question::Digest(name.to_owned()))?;
         Ok(digest.as_ref().map(|digest| format!("{name}@{digest}")))
     }
 
-    fn find_variants(&self, image: &str) -> Result<Option<&Variants>, Question> {
+    pub(super) fn find_variants(&self, image: &str) -> Result<Option<&Variants>, Question> {
         // If the name has no digest, its tag may have moved since the image was pulled, so the variants
         // cannot be known.
         if ImageParts::split(image).digest.is_none() {
@@ -184,16 +184,8 @@ impl Search<'_> {
             return Ok(());
         };
         let running_variants = answers.find_variants(running_image)?;
-        let reference = find_reference(answers, running_variants, running.repository, running.tag)?;
-        let is_other_major = find_major(tag) != find_major(running.tag);
-        let find_build_time = |platform: &str| match reference {
-            Some(variants) => Some(variants.get(platform)?.created),
-            // The running image's build time is unknown. Another major version may be an abandoned line with
-            // high numbers, so it is compared with the creation time of the service. Other tags are not
-            // compared.
-            None => is_other_major.then_some(service.created),
-        };
-        if let Some(reason) = find_exclusion(platforms, running_variants, new_variants, find_build_time) {
+        if let Some(reason) = compare_with_running(service, platforms, answers, tag, new_variants)? {
+            let is_other_major = find_major(tag) != find_major(running.tag);
             self.exclude(tag, is_other_major, ExcludedImage { image, reason });
         } else if !running_variants.is_some_and(|variants| is_same(variants, new_variants)) {
             note_restraining_label(&mut self.findings, service, running_variants, new_variants);
@@ -218,6 +210,28 @@ impl Search<'_> {
             self.excluded = Some(excluded);
         }
     }
+}
+
+/// Returns why the image of `tag`, which has `new_variants`, is no update for a service.
+pub(super) fn compare_with_running(
+    service: &Service,
+    platforms: &[String],
+    answers: &RegistryAnswers,
+    tag: &str,
+    new_variants: &Variants,
+) -> Result<Option<Exclusion>, Question> {
+    let running_image = &service.spec.template.container.image;
+    let running = ImageParts::split(running_image);
+    let running_variants = answers.find_variants(running_image)?;
+    let reference = find_reference(answers, running_variants, running.repository, running.tag)?;
+    let is_other_major = find_major(tag) != find_major(running.tag);
+    let find_build_time = |platform: &str| match reference {
+        Some(variants) => Some(variants.get(platform)?.created),
+        // The running image's build time is unknown. Another major version may be an abandoned line with high
+        // numbers, so it is compared with the creation time of the service. Other tags are not compared.
+        None => is_other_major.then_some(service.created),
+    };
+    Ok(find_exclusion(platforms, running_variants, new_variants, find_build_time))
 }
 
 /// Returns the variants with whose build times a new image is compared: the variants of the running image. If
@@ -311,7 +325,7 @@ fn rank(reason: &Exclusion) -> u8 {
     }
 }
 
-fn find_major(tag: &str) -> Option<u64> {
+pub(super) fn find_major(tag: &str) -> Option<u64> {
     Version::parse(tag).map(|version| version.major())
 }
 

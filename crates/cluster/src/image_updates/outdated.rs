@@ -1,10 +1,10 @@
 //! Decides what `wharf outdated` offers for a service, whether or not it has an update policy.
 
+use super::choice::{MAX_ROUNDS, Question, RegistryAnswers, compare_with_running, find_major};
 use crate::{
-    model::{ImageParts, PullPolicy, Service, strip_digest},
+    model::{Exclusion, ImageParts, PullPolicy, Service, strip_digest},
     state::State,
     update_policy::find_policy,
-    versions::Version,
 };
 
 /// Lowest first number that is a year or the number of a build, and not a major version.
@@ -75,11 +75,62 @@ pub fn find_restriction(state: &State, service: &Service) -> Option<Restriction>
     }
 }
 
+/// Higher tag that a person can write into the file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HigherTag {
+    /// The tag, as the registry has named it.
+    pub tag: String,
+    /// False if its image could not be read, so that it may be older than the service's image.
+    pub is_compared: bool,
+}
+
+/// Returns the tags that [`select_higher_tags`] selects among those of `answers` whose images are updates. An
+/// image is none if it lacks one of the `platforms`, or is much older than that of the service.
+///
+/// # Errors
+/// Returns the question that the registry has to answer first.
+pub fn choose_higher_tags(
+    service: &Service,
+    platforms: &[String],
+    answers: &RegistryAnswers,
+) -> Result<Vec<HigherTag>, Question> {
+    let running = ImageParts::split(&service.spec.template.container.image);
+    let mut tags = answers.tags.clone();
+    let mut chosen = Vec::new();
+    for _ in 0..MAX_ROUNDS {
+        let tag_count = tags.len();
+        chosen.clear();
+        let selected = Vec::from_iter(select_higher_tags(running.tag, &tags).into_iter().map(str::to_owned));
+        for tag in selected {
+            let variants = match answers.find_image(&format!("{}:{tag}", running.repository))? {
+                Some(image) => answers.find_variants(&image)?,
+                None => None,
+            };
+            let exclusion = match variants {
+                Some(variants) => compare_with_running(service, platforms, answers, &tag, variants)?,
+                None => None,
+            };
+            let major = find_major(&tag);
+            match exclusion {
+                None => chosen.push(HigherTag { tag, is_compared: variants.is_some() }),
+                // The lower tags of an abandoned major version are older still.
+                Some(Exclusion::Older(_)) if major != find_major(running.tag) => {
+                    tags.retain(|other| find_major(other) != major);
+                }
+                Some(_) => tags.retain(|other| *other != tag),
+            }
+        }
+        if tags.len() == tag_count {
+            break;
+        }
+    }
+    Ok(chosen)
+}
+
 /// Returns the tags that are worth naming among the `successors` of `current`, which begin with the highest:
 /// the highest of the same major version, and then the highest of all.
 #[must_use]
 pub fn select_higher_tags<'a>(current: &str, successors: &'a [String]) -> Vec<&'a str> {
-    let find_major = |tag: &str| Version::parse(tag).map(|version| version.major());
     let own = find_major(current);
     // Many repositories also have tags such as `2021.12.16`, from another way of numbering.
     let is_year = |major: Option<u64>| major >= Some(FIRST_YEAR);
