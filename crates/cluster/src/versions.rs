@@ -22,6 +22,8 @@ const BUILD_MARKERS: [&str; 2] = ["-r", "-ls"];
 const PRERELEASE_WORDS: [&str; 9] = ["a", "alpha", "b", "beta", "dev", "nightly", "pre", "rc", "snapshot"];
 /// Length of Git's short id of a commit.
 const MIN_COMMIT_DIGITS: usize = 7;
+/// Lowest first number that is a year or the number of a build, and not a major version.
+pub(crate) const FIRST_YEAR: u64 = 1000;
 
 /// Parts of a version. Missing ones are 0.
 type Numbers = [u64; MAX_PARTS];
@@ -233,7 +235,7 @@ impl VersionRange {
 
     /// Returns the highest tag in the range that is higher than `current` and all its successors, and so has
     /// another form. For example, that is `2.0-bookworm` if `1.2-bullseye` has no such successor.
-    /// Pre-releases are left out.
+    /// Pre-releases are left out. A tag that begins with a year is only compared with others that do.
     ///
     /// Only as many numbers are compared as `current` has, because `1.2` also stands for `1.2.3`.
     pub fn find_other_form<'a>(
@@ -245,11 +247,14 @@ impl VersionRange {
         let versions = tags.into_iter().filter_map(|tag| Some((Version::parse(tag)?, tag)));
         let (successors, others): (Vec<_>, Vec<_>) = versions
             .filter(|(version, _)| self.contains(version))
+            .filter(|(version, _)| (version.major() >= FIRST_YEAR) == (current.major() >= FIRST_YEAR))
             .partition(|(version, _)| version.succeeds(&current));
         let reached = successors.iter().map(|(version, _)| version.numbers).max().unwrap_or(current.numbers);
         let parts = current.form.parts;
         let higher = others
             .into_iter()
+            // A commit such as `9f3a2b1` only seems to begin with a version.
+            .filter(|(version, _)| !version.form.suffix.starts_with(char::is_alphabetic))
             .filter(|(version, _)| version.numbers[..parts] > reached[..parts] && !version.is_prerelease());
         // Among equal versions, the shortest tag wins.
         higher.max_by_key(|(version, tag)| (version.numbers, Reverse(tag.len()))).map(|(_, tag)| tag)

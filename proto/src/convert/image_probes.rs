@@ -8,7 +8,7 @@ use wharf_cluster::{
     image_updates::ImageVariant,
     model::ImageParts,
     update_policy::WATCHTOWER_PREFIX,
-    versions::{VersionRange, list_specific_tags},
+    versions::{Version, VersionRange, list_specific_tags},
 };
 
 /// Largest number of tags in an answer.
@@ -33,7 +33,11 @@ impl v1::ImageTags {
         let all = all.iter().map(String::as_str);
         let higher = range.list_successors(current, all.clone());
         let specific = list_specific_tags(current, all.clone());
+        let find_major = |tag: &str| Version::parse(tag).map(|version| version.major());
+        let major = find_major(current);
+        let of_major = all.clone().filter(|tag| find_major(tag) == major);
         v1::ImageTags {
+            other_form_of_major: range.find_other_form(current, of_major).unwrap_or_default().to_owned(),
             tags: higher.into_iter().take(MAX_TAGS).map(str::to_owned).collect(),
             specific_tags: specific.into_iter().take(MAX_SPECIFIC_TAGS).map(str::to_owned).collect(),
             other_form: range.find_other_form(current, all).unwrap_or_default().to_owned(),

@@ -89,6 +89,10 @@ fn a_stack_gets_the_new_images_of_its_tags_in_one_release() {
     publish(&cluster, &new, &["cache:2.0-alpine", "cache:3.0"]);
     publish_database(&cluster, &old, "17", "17.4");
     publish_database(&cluster, &old, "18", "18.0");
+    publish(&cluster, &new, &["cache:1.3-slim"]);
+    let cache = read_row(&cluster, "wiki/cache");
+    assert_eq!(cache["higher_tags"], serde_json::json!(["1.2-alpine", "2.0-alpine", "1.3-slim", "3.0"]));
+    assert_eq!(cache["file_images"].as_array().map(Vec::len), Some(2));
     publish_abandoned(&cluster, &old, "postgres:20");
     assert_eq!(read_row(&cluster, "wiki/db")["higher_tags"], serde_json::json!(["18"]));
     let table = cluster.run_line("outdated");

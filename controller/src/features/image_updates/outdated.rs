@@ -87,6 +87,15 @@ struct Survey<'a> {
 /// Versions by image, as far as they are known.
 type Versions = BTreeMap<String, String>;
 
+/// Higher tags of a service, by whether they are written like its own.
+#[derive(Default)]
+struct HigherTags {
+    same_form: Vec<HigherTag>,
+    other_form: Vec<HigherTag>,
+    /// True if its tag seems to name one release, but not in a way that others can be compared with.
+    is_incomparable: bool,
+}
+
 impl Survey<'_> {
     fn get_image(&self) -> &str {
         &self.inquiry.service.spec.template.container.image
@@ -219,17 +228,30 @@ impl Survey<'_> {
         row.new_image = new_image;
     }
 
-    fn add_higher_tags(&self, row: &mut ServiceImages, tags: &[HigherTag]) {
+    fn add_higher_tags(&self, row: &mut ServiceImages, tags: &HigherTags) {
         let repository = ImageParts::split(self.get_image()).repository;
-        for HigherTag { tag, is_compared } in tags {
-            let higher = escape_value(tag);
-            if !is_compared {
-                row.notes.push(format!("the image of {higher} could not be read, so it may be an older one"));
+        if tags.is_incomparable {
+            row.notes
+                .push("its tag cannot be compared with others, so look for higher ones yourself".to_owned());
+        }
+        for higher in tags.same_form.iter().chain(&tags.other_form) {
+            let tag = escape_value(&higher.tag);
+            let image = format!("{repository}:{tag}");
+            if !higher.is_compared {
+                row.notes.push(format!("the image of {tag} could not be read, so it may be an older one"));
             }
-            let image = format!("{repository}:{higher}");
-            row.notes.extend(describe_major_upgrade([(self.get_image(), ""), (image.as_str(), "")]));
-            row.file_images.push(image);
-            row.higher_tags.push(higher);
+            let warning = describe_major_upgrade([(self.get_image(), ""), (image.as_str(), "")]);
+            let warning = warning.filter(|warning| !row.notes.contains(warning));
+            row.notes.extend(warning);
+            // Another form may be another variant, so only a person can choose the line for the file.
+            if tags.same_form.contains(higher) {
+                row.file_images.push(image);
+            } else {
+                row.notes.push(format!(
+                    "{tag} has another form than its tag, so choose the variant that you need"
+                ));
+            }
+            row.higher_tags.push(tag);
         }
     }
 
@@ -287,12 +309,18 @@ impl Survey<'_> {
         Ok(version)
     }
 
-    async fn find_higher_tags(&self) -> Result<Vec<HigherTag>, Lack> {
-        let version = Version::parse(ImageParts::split(self.get_image()).tag);
-        if version.is_none_or(|version| version.has_unique_suffix()) {
-            return Ok(Vec::new());
+    async fn find_higher_tags(&self) -> Result<HigherTags, Lack> {
+        let tag = ImageParts::split(self.get_image()).tag;
+        if Version::parse(tag).is_none_or(|version| version.has_unique_suffix()) {
+            // A tag such as `stable` moves on by itself.
+            let is_incomparable = tag.contains(|c: char| c.is_ascii_digit());
+            return Ok(HigherTags { is_incomparable, ..HigherTags::default() });
         }
-        self.choose_among(self.list_tags().await?.tags).await
+        let ImageTags { tags, other_form, other_form_of_major, .. } = self.list_tags().await?;
+        let others = [other_form, other_form_of_major].into_iter().filter(|tag| !tag.is_empty()).collect();
+        let same_form = self.choose_among(tags).await?;
+        let other_form = self.choose_among(others).await?;
+        Ok(HigherTags { same_form, other_form, is_incomparable: false })
     }
 
     /// Returns the tags to offer among `tags`, which begin with the highest.

@@ -5,10 +5,8 @@ use crate::{
     model::{Exclusion, ImageParts, PullPolicy, Service, strip_digest},
     state::State,
     update_policy::find_policy,
+    versions::FIRST_YEAR,
 };
-
-/// Lowest first number that is a year or the number of a build, and not a major version.
-const FIRST_YEAR: u64 = 1000;
 
 /// Reason why `wharf update STACK` leaves the image of a service alone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -160,6 +160,9 @@ fn a_higher_tag_of_another_form_is_shown() {
     ] {
         assert_eq!(range.find_other_form("1.2", tags.split(' ')), expected, "{tags}");
     }
+    // Neither a year nor a commit hides the version.
+    let tags = ["2021.12", "20260130", "9f3a2b1", "2.1-alpine"];
+    assert_eq!("*".parse::<VersionRange>().unwrap().find_other_form("2.0", tags), Some("2.1-alpine"));
 }
 
 #[test]

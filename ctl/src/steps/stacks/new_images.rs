@@ -43,7 +43,7 @@ pub(crate) fn print_new_images(stack: &str, rows: &[ServiceImages]) -> Result<()
 
 /// Drops the notes about images that an update has installed, which would seem to be about the higher tags.
 pub(crate) async fn renew_notes(client: &Client, stack: &str, rows: &mut [ServiceImages]) {
-    if !rows.iter().any(|row| row.is_installable && !row.file_images.is_empty() && !row.notes.is_empty()) {
+    if !rows.iter().any(|row| row.is_installable && !row.higher_tags.is_empty() && !row.notes.is_empty()) {
         return;
     }
     // The update is complete, so a failure only leaves the earlier notes.
@@ -61,7 +61,8 @@ pub(crate) async fn renew_notes(client: &Client, stack: &str, rows: &mut [Servic
 /// # Errors
 /// If standard output cannot be written.
 pub(crate) fn print_lines_to_change(rows: &[ServiceImages]) -> Result<()> {
-    let rows = Vec::from_iter(rows.iter().filter(|row| !row.file_images.is_empty()));
+    let rows =
+        Vec::from_iter(rows.iter().filter(|row| !row.file_images.is_empty() || !row.higher_tags.is_empty()));
     let Some(first) = rows.first() else { return Ok(()) };
     let next_step = if first.has_source { "commit it" } else { "apply it" };
     print_line(&format!("\nFor further versions, change these lines in the Compose file, and {next_step}:"))?;
