@@ -19,6 +19,22 @@ const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// Allowance for the travel time of a call, so that it does not miss an answer to the first one.
 const TRAVEL_TIME: Duration = Duration::from_secs(1);
 
+/// Longest waits for registries.
+#[derive(Clone, Copy, Debug)]
+pub struct Timeouts {
+    /// For the images of the services' own tags.
+    pub images: Duration,
+    /// For the other tags, once a registry has answered that. The leader gives up a list if a page does not
+    /// arrive.
+    pub tags: Duration,
+}
+
+impl Timeouts {
+    fn allow_waiting(self, row: &ServiceImages, elapsed: Duration) -> bool {
+        row.is_pending && elapsed < if row.awaits_tags { self.tags } else { self.images }
+    }
+}
+
 impl Client {
     /// Returns what registries have for the services of a stack, or of all stacks if `stack` is empty.
     /// Earlier answers up to `max_age` are used. Returns within seconds, so some may still be pending.
@@ -37,14 +53,14 @@ impl Client {
         }
     }
 
-    /// Works as [`Client::list_new_images`], but asks the registries now, and waits up to `timeout` for them.
+    /// Works as [`Client::list_new_images`], but asks the registries now, and waits for them.
     ///
     /// # Errors
     /// As [`Client::call`].
-    pub async fn check_new_images(&self, stack: &str, timeout: Duration) -> Result<Vec<ServiceImages>> {
+    pub async fn check_new_images(&self, stack: &str, timeouts: Timeouts) -> Result<Vec<ServiceImages>> {
         let began = Instant::now();
         let mut rows = self.list_new_images(stack, Duration::ZERO).await?;
-        while rows.iter().any(|row| row.is_pending) && began.elapsed() < timeout {
+        while rows.iter().any(|row| timeouts.allow_waiting(row, began.elapsed())) {
             tokio::time::sleep(POLL_INTERVAL).await;
             rows = self.list_new_images(stack, began.elapsed() + TRAVEL_TIME).await?;
         }
@@ -120,4 +136,22 @@ pub fn describe_missing_answer(row: &ServiceImages) -> Option<String> {
         return Some(format!("not checked: {}", row.error));
     }
     (!row.tags_error.is_empty()).then(|| format!("not checked for higher versions: {}", row.tags_error))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Duration, ServiceImages, Timeouts};
+
+    #[test]
+    fn a_long_list_of_tags_is_awaited_longer_than_a_silent_registry() {
+        let timeouts = Timeouts { images: Duration::from_secs(30), tags: Duration::from_secs(900) };
+        let silent = ServiceImages { is_pending: true, ..ServiceImages::default() };
+        let listing = ServiceImages { awaits_tags: true, ..silent.clone() };
+        let list_waits = |row: &ServiceImages| {
+            [10, 50, 1000].map(|seconds| timeouts.allow_waiting(row, Duration::from_secs(seconds)))
+        };
+        assert_eq!(list_waits(&silent), [true, false, false]);
+        assert_eq!(list_waits(&listing), [true, true, false]);
+        assert_eq!(list_waits(&ServiceImages::default()), [false; 3]);
+    }
 }

@@ -22,7 +22,8 @@ use wharf_proto::v1::{ProbeImage, node_images_reply::Reply};
 
 /// Largest number of answers that are kept.
 const MAX_ANSWERS: usize = 20_000;
-/// Largest number of requests to one registry at the same time.
+/// Largest number of requests to one registry at the same time. Lists of tags have as many places of their
+/// own, because they can take minutes.
 const MAX_REQUESTS: usize = 4;
 /// Longest time for which a failure is used again.
 const FAILURE_LIFETIME: Duration = Duration::from_secs(5 * 60);
@@ -36,6 +37,15 @@ pub(super) enum Lack {
     /// The registry is still being asked.
     Pending,
     Failed(String),
+}
+
+impl Lack {
+    pub(super) fn into_reason(self) -> String {
+        match self {
+            Lack::Pending => "the registry has not answered yet".to_owned(),
+            Lack::Failed(reason) => reason,
+        }
+    }
 }
 
 #[derive(Clone)]
@@ -65,7 +75,8 @@ type Key = (String, String, Vec<String>, bool);
 #[derive(Default)]
 struct Answers {
     by_request: Mutex<BTreeMap<Key, watch::Receiver<Option<Answer>>>>,
-    limits: Mutex<BTreeMap<String, Arc<Semaphore>>>,
+    /// By registry, and by whether they are for lists.
+    limits: Mutex<BTreeMap<(String, bool), Arc<Semaphore>>>,
 }
 
 impl Extension<Sessions> for Answers {
@@ -111,8 +122,8 @@ impl Inquiry<'_> {
             by_request.retain(|_, known| known.borrow().is_none());
             limits.retain(|_, limit| Arc::strong_count(limit) > 1);
         }
-        let host = image_registry(&request.name).to_owned();
-        let limit = limits.entry(host).or_insert_with(|| Arc::new(Semaphore::new(MAX_REQUESTS))).clone();
+        let queue = (image_registry(&request.name).to_owned(), !request.versions.is_empty());
+        let limit = limits.entry(queue).or_insert_with(|| Arc::new(Semaphore::new(MAX_REQUESTS))).clone();
         let (sender, receiver) = watch::channel(None);
         let (core, sessions, service) = (self.core.clone(), self.sessions.clone(), self.service.clone());
         tokio::spawn(async move {

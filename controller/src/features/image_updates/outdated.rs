@@ -116,24 +116,24 @@ impl Survey<'_> {
         let is_skipped = restriction.is_some_and(|found| !found.has_tag_to_check());
         if !is_skipped {
             let (own, higher) = tokio::join!(self.find_new_image(), Box::pin(self.find_higher_tags()));
-            let mut explain = |lack: Lack| match lack {
-                Lack::Pending => {
-                    row.is_pending = true;
-                    "the registry has not answered yet".to_owned()
-                }
-                Lack::Failed(reason) => reason,
-            };
-            let (own, higher) = (own.map_err(&mut explain), higher.map_err(&mut explain));
+            row.is_pending |= matches!(own, Err(Lack::Pending));
+            let mut lacks_tags = matches!(higher, Err(Lack::Pending));
             match own {
-                Ok((findings, versions)) => {
-                    self.add_new_image(&mut row, findings, versions, restriction).await;
+                Ok((findings, mut versions)) => {
+                    if let Some(new_image) = findings.images.first() {
+                        // Names are an extra, so only the wait for them is reported.
+                        lacks_tags |= self.name_by_tags(new_image, &mut versions).await == Err(Lack::Pending);
+                    }
+                    self.add_new_image(&mut row, findings, versions, restriction);
                 }
-                Err(reason) => row.error = reason,
+                Err(lack) => row.error = lack.into_reason(),
             }
             match higher {
                 Ok(tags) => self.add_higher_tags(&mut row, &tags),
-                Err(reason) => row.tags_error = reason,
+                Err(lack) => row.tags_error = lack.into_reason(),
             }
+            row.awaits_tags = lacks_tags && !row.is_pending && row.error.is_empty();
+            row.is_pending |= lacks_tags;
         }
         let state = if has_new_step_image || !row.new_image.is_empty() || !row.higher_tags.is_empty() {
             "outdated"
@@ -166,11 +166,10 @@ impl Survey<'_> {
                     continue;
                 }
                 Ok(_) => "it has no digest".to_owned(),
-                Err(Lack::Pending) => {
-                    row.is_pending = true;
-                    "the registry has not answered yet".to_owned()
+                Err(lack) => {
+                    row.is_pending |= lack == Lack::Pending;
+                    lack.into_reason()
                 }
-                Err(Lack::Failed(reason)) => reason,
             };
             row.notes.push(format!("{name} of its pre_start is not checked: {reason}"));
         }
@@ -187,7 +186,7 @@ impl Survey<'_> {
         steps.filter_map(|step| step.image.as_deref()).filter(|image| !is_of_service(image)).collect()
     }
 
-    async fn add_new_image(
+    fn add_new_image(
         &self,
         row: &mut ServiceImages,
         findings: ImageFindings,
@@ -204,8 +203,6 @@ impl Survey<'_> {
             Some(Exclusion::OtherForm) | None => {}
         }
         let Some(new_image) = findings.images.into_iter().next() else { return };
-        // Names are an extra, so only the wait for them is reported.
-        row.is_pending |= self.name_by_tags(&new_image, &mut versions).await == Err(Lack::Pending);
         row.version = versions.remove(self.get_image()).unwrap_or_default();
         row.new_version = versions.remove(&new_image).unwrap_or_default();
         if !self.get_image().contains('@') {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use maud::html;
 use tokio::time::{Instant, sleep};
 use tonic::Status;
-use wharf_client::outdated::warn_of_pins;
+use wharf_client::outdated::{Timeouts, warn_of_pins};
 use wharf_proto::v1::ServiceImages;
 
 use super::{Reply, parse_number, stacks::apply_changes};
@@ -32,7 +32,7 @@ pub(super) async fn list(visitor: &Visitor, stack: &str) -> Result<Reply> {
 }
 
 pub(super) async fn check(visitor: &Visitor, stack: &str) -> Result<Reply> {
-    let rows = visitor.client().check_new_images(stack, TIMEOUT).await?;
+    let rows = visitor.client().check_new_images(stack, Timeouts { images: TIMEOUT, tags: TIMEOUT }).await?;
     Ok(Reply::Show(render_updates(stack, &rows, &visitor.rights)))
 }
 

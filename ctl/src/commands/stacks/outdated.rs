@@ -5,7 +5,7 @@ use crate::{
     client::Client,
     failure::Result,
     output::{Table, advise_wharf, print_line, print_name, print_value, strip_digest},
-    steps::stacks::new_images::{check, require_answers},
+    steps::stacks::new_images::{check_all_tags, require_answers},
 };
 use std::collections::BTreeSet;
 use wharf_client::outdated::describe_new_image;
@@ -16,7 +16,8 @@ use wharf_proto::v1::ServiceImages;
 /// # Errors
 /// If a registry has not answered. The list is printed first.
 pub(crate) async fn list(client: &Client, args: &Outdated) -> Result<()> {
-    let rows = check(client, args.stack.as_deref().unwrap_or_default().trim_end_matches('/')).await?;
+    let rows =
+        check_all_tags(client, args.stack.as_deref().unwrap_or_default().trim_end_matches('/')).await?;
     match args.output {
         Format::Json | Format::Yaml => print_value(&rows, args.output)?,
         Format::Name => {

@@ -6,18 +6,37 @@ use crate::{
     output::{advise_wharf, print_line},
 };
 use std::time::Duration;
-use wharf_client::outdated::{describe_missing_answer, describe_new_image};
+use wharf_client::outdated::{Timeouts, describe_missing_answer, describe_new_image};
 use wharf_proto::v1::ServiceImages;
 
-/// Longest wait for the registries.
+/// Longest wait for the images of the services' own tags.
 const TIMEOUT: Duration = Duration::from_secs(30);
+/// Longest wait for higher tags, if they are what the user has asked for. A list can have hundreds of pages.
+const TAGS_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+/// The same before an update, which only mentions them.
+const SHORT_TAGS_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time after which the user is told why nothing happens.
+const QUIET_TIME: Duration = Duration::from_secs(10);
 
-/// Asks the registries of a stack, or of all stacks if `stack` is empty.
+/// Asks the registries of a stack, or of all stacks if `stack` is empty, and waits for their lists of tags.
+///
+/// # Errors
+/// If the stack does not exist, or a call fails.
+pub(crate) async fn check_all_tags(client: &Client, stack: &str) -> Result<Vec<ServiceImages>> {
+    let mut rows = Box::pin(client.check_new_images(stack, Timeouts { images: TIMEOUT, tags: TAGS_TIMEOUT }));
+    if let Ok(result) = tokio::time::timeout(QUIET_TIME, &mut rows).await {
+        return Ok(result?);
+    }
+    eprintln!("waiting for the registries; a long list of tags can take minutes");
+    Ok(rows.await?)
+}
+
+/// Asks the registries of a stack for the new images of its tags. Higher tags may still be pending.
 ///
 /// # Errors
 /// If the stack does not exist, or a call fails.
 pub(crate) async fn check(client: &Client, stack: &str) -> Result<Vec<ServiceImages>> {
-    Ok(client.check_new_images(stack, TIMEOUT).await?)
+    Ok(client.check_new_images(stack, Timeouts { images: TIMEOUT, tags: SHORT_TAGS_TIMEOUT }).await?)
 }
 
 /// Prints the new images that an update of the stack takes, and those that it leaves out.
