@@ -76,7 +76,7 @@ impl ContainerSpec {
     }
 
     /// Returns the names of the project volumes that the container can write to.
-    pub(crate) fn list_writable_directories(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn list_writable_project_volumes(&self) -> impl Iterator<Item = &str> {
         self.mounts.iter().filter_map(|mount| match &mount.kind {
             MountKind::Directory(directory) if !mount.read_only => Some(directory.volume.as_str()),
             _ => None,

@@ -35,7 +35,7 @@ impl State {
         container: &'a ContainerSpec,
         slot: Slot,
     ) -> impl Iterator<Item = &'a str> {
-        container.list_writable_directories().filter(move |name| {
+        container.list_writable_project_volumes().filter(move |name| {
             matches!(slot, Slot::Replica(_))
                 && self.volume(name).is_some_and(|volume| {
                     volume.is_unwritten_directory()
@@ -51,7 +51,7 @@ impl State {
         self.tasks_using_volume(volume).map(|task| &**task).filter(move |task| {
             matches!(task.slot, Slot::Replica(_))
                 && self.template_of(task).is_some_and(|template| {
-                    template.container.list_writable_directories().any(|name| name == volume)
+                    template.container.list_writable_project_volumes().any(|name| name == volume)
                 })
         })
     }
