@@ -145,6 +145,8 @@ impl Command {
             | Command::RemoveSiteCertificate { .. }
             | Command::ExtendNetwork { .. }
             | Command::RegisterNode { .. }
+            | Command::RefuseNodeCopy { .. }
+            | Command::ForgetNodeCopies { .. }
             | Command::SetAvailability { .. }
             | Command::DrainNode { .. }
             | Command::SetNodeLabels { .. }
