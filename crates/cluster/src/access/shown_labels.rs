@@ -35,26 +35,3 @@ pub fn mask_labels(labels: &mut BTreeMap<String, String>) {
         }
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_labels_for_discovery_keep_their_values() {
-        for (label, value, is_hidden) in [
-            ("note", "made-up", true),
-            ("autoheal", "true", false),
-            ("com.docker.compose.project", "shop", false),
-            ("prometheus.io/port", "9100", false),
-            ("wharf.route", "shop.test:80", false),
-            ("wharf.backup.before", "mysqldump -pmade-up", true),
-            ("traefik.http.routers.keycloak.rule", "Host(`a.test`)", false),
-            ("traefik.http.middlewares.a.basicauth.users", "ann:made-up", true),
-            ("traefik.http.middlewares.a.headers.customrequestheaders.Authorization", "made-up", true),
-            ("traefik.http.middlewares.a.plugin.oidc.ClientSecret", "made-up", true),
-        ] {
-            assert_eq!(is_hidden_label(label, value), is_hidden, "{label}");
-        }
-    }
-}

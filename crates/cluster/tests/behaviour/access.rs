@@ -3,6 +3,7 @@
 mod authority;
 mod authors;
 mod connections;
+mod passwords;
 mod permits;
 mod quotas;
 mod random;
