@@ -257,12 +257,7 @@ pub enum Command {
         node: Option<NodeId>,
     },
     /// Changes the name of a standalone container. (Since feature level 4.)
-    RenameContainer {
-        /// Service of the container.
-        service: ServiceId,
-        /// New name within the stack `run`.
-        name: String,
-    },
+    RenameContainer { service: ServiceId, name: String },
     /// Creates or changes one service, without the rest of its stack. (Since feature level 4.)
     ApplyService {
         service: ServiceName,
@@ -466,10 +461,7 @@ pub enum Command {
         roles: RegistryRoles,
     },
     /// Deletes all settings of a registry.
-    RemoveRegistry {
-        /// `HOST` or `HOST:PORT` of the registry.
-        host: String,
-    },
+    RemoveRegistry { host: String },
     /// Logs the cluster in to a registry.
     LogIn {
         /// `HOST` or `HOST:PORT` of the registry.
@@ -478,10 +470,7 @@ pub enum Command {
         login: RegistryLogin,
     },
     /// Logs the cluster out of a registry.
-    LogOut {
-        /// `HOST` or `HOST:PORT` of the registry.
-        host: String,
-    },
+    LogOut { host: String },
     /// Stores the settings, a certificate or a key of the proxies. (Since feature level 5.)
     StoreProxyRecord { record: ProxyRecord },
     /// Removes a certificate for host names. (Since feature level 5.)
@@ -492,11 +481,7 @@ pub enum Command {
     /// Assigns an id to a node that joins.
     RegisterNode { description: NodeDescription },
     /// Removes a node; its tasks become orphaned. Rejected while the node is ready, unless forced.
-    RemoveNode {
-        node: NodeId,
-        /// True if the node is removed even if it is ready.
-        force: bool,
-    },
+    RemoveNode { node: NodeId, force: bool },
     /// Removes a replaced machine's node, and gives its name and labels to another. (Since feature level 4.)
     ReplaceNode {
         /// Node to remove.
@@ -515,12 +500,7 @@ pub enum Command {
     /// Drains a node within the budgets of its services. (Since feature level 9.)
     DrainNode { node: NodeId },
     /// Changes a node's labels.
-    SetNodeLabels {
-        node: NodeId,
-        set: BTreeMap<String, String>,
-        /// Keys of labels to remove.
-        remove: Vec<String>,
-    },
+    SetNodeLabels { node: NodeId, set: BTreeMap<String, String>, remove: Vec<String> },
 
     /// Proposed by the dispatcher: the description that an agent sent when its session started or its machine
     /// changed.

@@ -24,6 +24,7 @@
 //!   build the parts
 //! * `network_changes`: what all nodes of a network have to be sent; `task_announcements`: limits the rate
 //! * `image_volumes`: the part of an assignment about the paths that only an image declares
+//! * `confinement`: the part of an assignment that limits what a task reaches
 //! * `reports`: task reports until they are committed
 //! * `proxies`: routes and certificates for the proxies of nodes
 //! * `floating_address`: the nodes that may have this address
@@ -46,6 +47,7 @@
 //! * `draining`: tasks that stop when no node sends them new connections any more
 
 mod assignment;
+mod confinement;
 mod deadlines;
 mod deleted_volumes;
 mod draining;

@@ -8,9 +8,13 @@ use std::{
     net::Ipv4Addr,
 };
 
-use super::{draining::DrainingTasks, image_volumes, start_order};
+use super::{
+    confinement::{may_reach_metadata, require_sources, would_escape_isolation},
+    draining::DrainingTasks,
+    image_volumes, start_order,
+};
 use wharf_cluster::{
-    access::{Privilege, check_privilege, find_service_owner},
+    access::find_service_owner,
     expand::{self, TaskContext},
     ids::{NodeId, TaskId, to_millis},
     level::Level,
@@ -26,9 +30,6 @@ use wharf_proto::v1::{
     AssignedFile, AssignedTask, AssignmentDifference, AssignmentFull, AwaitedService, DataPlan, Generation,
     RebootPlan, TaskMove, TaskOrigin,
 };
-
-/// Directories with files of the operating system, such as `/etc/timezone`, which only some systems have.
-const SYSTEM_DIRECTORIES: [&str; 5] = ["/etc/", "/lib/", "/run/", "/usr/", "/var/run/"];
 
 /// Assignment as the agent has received it.
 #[derive(Debug)]
@@ -401,41 +402,6 @@ fn has_changed_node(state: &State, task: &Task) -> bool {
     let earlier = state.slot_tasks(task.service, task.slot).filter(|other| other.id < task.id);
     let previous = earlier.filter(|other| other.node.is_some()).max_by_key(|other| other.id);
     previous.is_some_and(|previous| previous.node != task.node)
-}
-
-/// Returns whether a task has to wait, because its node cannot keep it from reaching the outside.
-fn would_escape_isolation(state: &State, task: &Task) -> bool {
-    let placed = task.node.zip(state.template_of(task));
-    placed.is_some_and(|(node, template)| state.would_escape_isolation(node, &template.container))
-}
-
-/// Returns whether a task may reach the cloud's metadata service, which hands out the machine's credentials.
-/// Tasks of non-admin users need the permit `host-network`, with which they could reach that service anyway.
-fn may_reach_metadata(state: &State, service: &Service, task: &Task) -> bool {
-    is_permitted(state, service, task, &Privilege::new("host-network", ""))
-}
-
-/// Marks the read-only mounts whose missing sources the node must not create, unlike Docker. That changes the
-/// node's files, which the permit `bind-ro` does not allow. Among several nodes, a missing path may be data
-/// that another node has, so only paths of the operating system are created there.
-fn require_sources(state: &State, service: &Service, task: &Task, mounts: &mut [wharf_proto::v1::Mount]) {
-    let is_only_node = state.nodes().nth(1).is_none();
-    for mount in mounts.iter_mut().filter(|mount| mount.read_only) {
-        if let Some(wharf_proto::v1::mount::Kind::Bind(bind)) = &mut mount.kind {
-            let is_of_system = SYSTEM_DIRECTORIES.iter().any(|start| bind.source.starts_with(start));
-            bind.create_host_path = bind.create_host_path
-                && (is_only_node || is_of_system)
-                && is_permitted(state, service, task, &Privilege::new("bind", &bind.source));
-        }
-    }
-}
-
-/// Returns whether an admin has written the template of a task, or its stack has a permit for `privilege`.
-fn is_permitted(state: &State, service: &Service, task: &Task, privilege: &Privilege) -> bool {
-    let is_of_admin =
-        service.templates.get(&task.template_version).is_some_and(|found| found.author.is_admin());
-    let stack = find_service_owner(&service.name, &service.spec);
-    is_of_admin || check_privilege(state, stack, "the task", privilege).is_ok()
 }
 
 /// Returns what the node stores with the measurements and the log of a task.
