@@ -145,7 +145,8 @@ secrets: {{key: {{external: true}}}}
     let read = |path: &str| cluster.run_ok(&["exec", "outer/app", "--", "cat", path]);
     let find_problem =
         || cluster.list_problems().into_iter().find(|problem| problem["id"] == "secret-outdated:outer/app");
-    let problem = wait_until("a problem names the service", 60, find_problem, Option::is_some).unwrap();
+    let problem =
+        wait_until("a problem names the service", 60, find_problem, Option::is_some).expect("a problem");
     assert_eq!(problem["remedies"][0]["command"], "wharf restart outer/app");
     cluster.wait_for_running("outer/app", 1, 60);
     cluster.run_ok(&["exec", "outer/app", "--", "cp", "/run/secrets/key", "/own"]);

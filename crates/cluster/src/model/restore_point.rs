@@ -92,7 +92,8 @@ pub struct RestorePoint {
     /// True if the nodes know that they may delete it when their disks fill.
     #[serde(skip_serializing_if = "is_default")]
     pub is_settled: bool,
-    /// For a point of feature level 9, once its nodes have told: true while it shares files with the live data.
+    /// For a point of feature level 9, once its nodes have told: true while it shares files with the live
+    /// data.
     #[serde(skip_serializing_if = "is_default")]
     pub is_incomplete: Option<bool>,
 }

@@ -329,7 +329,8 @@ impl Scenario {
         self.lead()
     }
 
-    /// Removes the volumes if that is wanted. With another volume under a name, the data and its points are gone.
+    /// Removes the volumes if that is wanted. With another volume under a name, the data and its points are
+    /// gone.
     fn follow_volumes(&mut self) {
         let state = self.read_state();
         let ids = VOLUMES.map(|name| state.volume(name).and_then(|volume| volume.id));
