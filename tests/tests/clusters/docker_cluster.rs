@@ -116,8 +116,7 @@ fn a_container_with_the_socket_gets_the_endpoint_that_created_it() {
 #[test]
 fn streams_are_complete_over_a_slow_link() {
     const SIZE: usize = 1_000_000;
-    let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
-    let image = import_busybox(&cluster, "1");
+    let (cluster, image) = start_cluster(1);
     let link = SlowLink::start(cluster.client_host(), &cluster.controller_addresses()[0]);
     let docker = cluster.docker_at(&link.address);
     let write = format!("yes 123456789 | head -c {SIZE}");
