@@ -99,6 +99,9 @@ fn files_travel_with_their_version_and_what_containers_write_stays() {
 
     cluster.run_ok(&["down", "shop", "blog", "--yes"]);
     cluster.expect_refusal("download shop", "there is no stack shop");
+    // Its data stays, and may need the keys in its files.
+    cluster.run_ok(&["download", "blog", &cluster.path("projects/removed")]);
+    assert!(fs::read_to_string(cluster.path("projects/removed/.env")).unwrap().contains(&image));
     let is_kept =
         || [0, 1].map(|index| directory_contains(&cluster.agent_dirs(index).0.join("secrets"), PASSWORD));
     wait_until("the nodes forget the files", 60, is_kept, |kept| *kept == [false, false]);
