@@ -7,6 +7,7 @@
 use crate::{client::Client, contexts::Contexts, failure::Result};
 use std::collections::BTreeMap;
 use wharf_client::images::{Image, list_images};
+use wharf_cluster::model::RUN_IMAGE_LABEL;
 use wharf_proto::v1::{PlanIntent, StackSpec, service_spec::Mode};
 
 /// Images with their digests, by the names of the services within the stack.
@@ -44,9 +45,10 @@ pub(crate) fn add_to_intent(client: &Client, spec: &mut StackSpec, intent: &mut 
 /// Forgets the images of the services of an applied spec. Otherwise the next apply would repeat an update
 /// that was taken back.
 pub(super) fn forget(client: &Client, spec: &StackSpec) -> Result<()> {
-    // A service without replicas has not started on its image yet, although a run may have migrated its data.
+    // A service has not started on its image yet if it has no replicas, or only takes a point for a run.
     let is_installed = |name: &String| {
-        let mode = spec.services.get(name).and_then(|service| service.mode.as_ref());
+        let service = spec.services.get(name).filter(|service| !service.labels.contains_key(RUN_IMAGE_LABEL));
+        let mode = service.and_then(|service| service.mode.as_ref());
         mode.is_some_and(|mode| !matches!(mode, Mode::Replicated(mode) if mode.replicas == 0))
     };
     if !read(client, &spec.name)?.keys().any(is_installed) {
