@@ -66,7 +66,7 @@ pub fn list_unsaved_data(state: &State) -> Vec<UnsavedData> {
         found.id.kind == NoticeKind::NotSaved
             && !found.owner.contains(PREVIEW_MARK)
             && !found.is_dismissed(state)
-            && names.insert(found.id.data.clone())
+            && names.insert((found.id.data.clone(), found.owner.clone()))
     });
     let convert = |found: Finding| UnsavedData { id: found.id, stack: found.owner, text: found.text };
     findings.into_iter().map(convert).collect()

@@ -1,7 +1,7 @@
 //! Problems of the backups of volumes, and remedies (advice with a command) for a volume whose node is
 //! missing.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use wharf_cluster::{
     access::find_volume_owner,
@@ -120,6 +120,7 @@ pub fn find_ended_backups_problem(state: &State, volume: &model::Volume, now: Ti
 #[must_use]
 pub fn find_unsaved_data_problems(state: &State) -> Vec<Problem> {
     let mut problems = Vec::new();
+    let mut earlier = BTreeSet::new();
     for UnsavedData { id, stack, text } in list_unsaved_data(state) {
         let name = id.data.as_str();
         // The end of scheduled backups is a problem of its own.
@@ -128,7 +129,9 @@ pub fn find_unsaved_data_problems(state: &State) -> Vec<Problem> {
         }
         let remedies = vec![advise("If it needs no backups:", &["volume", "dismiss", &id.to_string()])];
         let title = format!("The data of {} gets no backups", id.data);
-        let problem = create_problem(Kind::NotSaved, name, Severity::Warning, title, &text, remedies);
+        // Each stack that mounts a path is told, and no two problems may have the same id.
+        let name = if earlier.insert(id.data.clone()) { name.to_owned() } else { format!("{name}@{stack}") };
+        let problem = create_problem(Kind::NotSaved, &name, Severity::Warning, title, &text, remedies);
         problems.push(Problem { stack, ..problem });
     }
     problems

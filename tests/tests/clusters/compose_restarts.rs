@@ -165,7 +165,7 @@ fn check_own_files(cluster: &mut Cluster, image: &str) {
     let task = expect_starts(cluster, Some(&task), 5);
     cluster.run(&["exec", "own/app.1", "touch", "/tmp/sick"]);
     let task = expect_starts(cluster, Some(&task), 1);
-    let read_status = || String::from_utf8_lossy(&cluster.run(&["status"]).stdout).into_owned();
+    let read_status = || String::from_utf8_lossy(&cluster.run(&["status", "-o", "json"]).stdout).into_owned();
     wait_for("status names the files", 60, || read_status().contains("kept/own_app.1-").then_some(()));
     cluster.apply(&create_stack(image, 2, ""));
     expect_starts(cluster, Some(&task), 1);
