@@ -40,7 +40,9 @@ fn join_words(text: &str) -> String {
 /// Returns the HTML with which the console answers a form. Its fields are written as for curl.
 fn post_to_console(cluster: &Cluster, action: &str, fields: &[&str]) -> String {
     let command = cluster.client_command(&["console", "--no-browser"]);
-    let console = Process::spawn(command, Path::new(&cluster.path("console.log")));
+    // The log must not have the link of an earlier call.
+    let log = cluster.write_file("console.log", "");
+    let console = Process::spawn(command, Path::new(&log));
     let find_link = || console.output().lines().find(|line| line.starts_with("http://")).map(str::to_owned);
     let link = wait_for("the console prints its link", 60, find_link);
     let cookies = cluster.path("cookies");
