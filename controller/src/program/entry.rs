@@ -100,8 +100,8 @@ async fn run(settings: Settings, stop: impl Future<Output = ()>) -> anyhow::Resu
     }
 }
 
-/// Waits until the stopped controller's listeners are closed. Tasks of their own hold them a little longer, and
-/// so does a child process that is just starting.
+/// Waits until the stopped controller's listeners are closed. Tasks of their own hold them a little longer,
+/// and so does a child process that is just starting.
 async fn wait_for_ports(settings: &Settings) {
     let backoff = ConstantBuilder::new().with_delay(Duration::from_millis(20)).with_max_times(100);
     for address in
