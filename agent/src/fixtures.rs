@@ -1,4 +1,4 @@
-//! Files that the real agents of feature levels 8 and 9 have stored. The READMEs in `tests/formats/fixtures`
+//! Files that the real agents of feature levels 8 to 10 have stored. The READMEs in `tests/formats/fixtures`
 //! describe them. If a test with them fails, fix the program, not the files.
 
 use std::fs;

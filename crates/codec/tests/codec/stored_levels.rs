@@ -1,4 +1,4 @@
-//! Compatibility with the versions whose highest feature level is 3 to 9 (see ADR 6): their backups can be
+//! Compatibility with the versions whose highest feature level is 3 to 10 (see ADR 6): their backups can be
 //! read, and the current version encodes the state in the same way.
 
 use crate::{decompress, encode};
@@ -11,7 +11,7 @@ use wharf_cluster::{
 };
 use wharf_codec::{backup::Backup, decode_snapshot};
 
-const BACKUPS: [(Level, &[u8]); 7] = [
+const BACKUPS: [(Level, &[u8]); 8] = [
     (Level::THIRD, include_bytes!("../fixtures/level3/backup")),
     (Level::FOURTH, include_bytes!("../fixtures/level4/backup")),
     (Level::FIFTH, include_bytes!("../fixtures/level5/backup")),
@@ -19,6 +19,7 @@ const BACKUPS: [(Level, &[u8]); 7] = [
     (Level::SEVENTH, include_bytes!("../fixtures/level7/backup")),
     (Level::EIGHTH, include_bytes!("../fixtures/level8/backup")),
     (Level::NINTH, include_bytes!("../fixtures/level9/backup")),
+    (Level::TENTH, include_bytes!("../fixtures/level10/backup")),
 ];
 
 /// Returns the snapshot in a backup. Before it are 16 bytes (magic, format version and header length) and the

@@ -58,8 +58,13 @@ fn the_record_of_an_adoption_has_the_progress_of_its_node() {
 
 #[test]
 fn a_volume_and_the_state_return_from_the_repository() {
+    check_repository(9);
+}
+
+/// Restores from the repository that `fixtures/write.sh` has filled at this level.
+pub fn check_repository(level: u8) {
     let mut cluster = start_cluster(1);
-    cluster.run_line(&format!("backup {}", unpack_repository(&cluster, 9)));
+    cluster.run_line(&format!("backup {}", unpack_repository(&cluster, level)));
     cluster.run_line("volume create shop_data --node a1");
     cluster.run_line("volume restore shop_data --backup latest --yes");
     let file = cluster.agent_dirs(0).1.join("volumes/shop_data/_data/file");
@@ -67,6 +72,6 @@ fn a_volume_and_the_state_return_from_the_repository() {
 
     cluster.kill_agent(0);
     fs::remove_dir_all(cluster.path("repository")).unwrap();
-    restore_state(&mut cluster, 9);
+    restore_state(&mut cluster, level);
     assert!(cluster.run_line("get services").contains("more/ledger"));
 }

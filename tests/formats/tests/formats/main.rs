@@ -3,6 +3,7 @@
 
 mod agent_store;
 mod fixtures;
+mod level10;
 mod level7;
 mod level8;
 mod level9;

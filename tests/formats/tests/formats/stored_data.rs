@@ -1,4 +1,4 @@
-//! Checks that the programs can read data of released versions, whose clusters had feature level 3 to 9: a
+//! Checks that the programs can read data of released versions, whose clusters had feature level 3 to 10: a
 //! log, an agent's database and a client's contexts.
 
 use crate::fixtures::{locate, open_backup, unpack};
@@ -23,7 +23,7 @@ struct StoredData {
     controller: &'static str,
 }
 
-const RELEASED: [StoredData; 7] = [
+const RELEASED: [StoredData; 8] = [
     StoredData {
         level: Level::THIRD,
         tasks: &["run/once.1", "shop/agent.a1", "shop/web.2"],
@@ -62,6 +62,12 @@ const RELEASED: [StoredData; 7] = [
     },
     StoredData {
         level: Level::NINTH,
+        tasks: &["more/ledger.1", "notes/notes.1", "shop/db.1", "shop/wiki.1"],
+        running: 7,
+        controller: "10.88.0.11:7400",
+    },
+    StoredData {
+        level: Level::TENTH,
         tasks: &["more/ledger.1", "notes/notes.1", "shop/db.1", "shop/wiki.1"],
         running: 7,
         controller: "10.88.0.11:7400",

@@ -132,3 +132,21 @@ fn a_snapshot_of_level_9_is_restored_and_stays_as_it_is() {
     assert_eq!(fs::read(directory.join("file")).unwrap(), saved);
     assert_eq!(snapshots.list().unwrap().len(), 3);
 }
+
+#[test]
+fn a_snapshot_of_level_10_is_restored() {
+    let node = StoredNode::unpack(10);
+    let (volumes, data) = (node.find("data/volumes"), node.find("data/volumes/shop_data/_data"));
+    let snapshots = Snapshots::of(&volumes, "shop_data");
+    assert_eq!(snapshots.list().unwrap().len(), 2);
+    let store = snapshots.points();
+    let point = store.find_snapshot("one").unwrap().unwrap();
+    super::run(&data, "echo changed >file; rm -r logs twin");
+    let restore = Restore::of(&store, "before");
+    restore.keep(&Loaded::share(&store, &point, /* is_in_place */ false).unwrap()).unwrap();
+    restore.apply(&open(&data, &volumes)).and_then(|()| restore.finish()).unwrap();
+    super::run(
+        &data,
+        "test $(cat file) = saved; test twin -ef logs/large; yes | head -c 2000000 | cmp - twin",
+    );
+}

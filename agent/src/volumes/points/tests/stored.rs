@@ -1,4 +1,4 @@
-//! Points and snapshots that a real agent of feature level 9 has stored.
+//! Points and snapshots that real agents of feature levels 9 and 10 have stored.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -8,17 +8,25 @@ use tokio_util::sync::CancellationToken;
 use wharf_cluster::model::DataId;
 
 use super::super::manifest::{Content, Manifest};
+use super::super::roles::Role;
 use super::{BACKUP, Disk, MIB, Node};
 use crate::fixtures::StoredNode;
 use crate::volumes::points::{Live, Return, Store, complete_points};
 use crate::volumes::snapshots::Snapshots;
 
 #[test]
-fn a_point_of_level_9_and_the_data_that_its_return_has_set_aside_come_back() {
-    let node = StoredNode::unpack(9);
+fn a_stored_point_and_the_data_that_its_return_has_set_aside_come_back() {
+    for node in [9, 10].map(StoredNode::unpack) {
+        return_to_stored_points(&node);
+    }
+}
+
+fn return_to_stored_points(node: &StoredNode) {
     let (volumes, data) = (node.find("data/volumes"), node.find("data/volumes/shop_data/_data"));
     let store = Store::of(&volumes, &DataId::parse("shop_data"));
-    let [point, aside] = &store.list_headers().unwrap()[..] else { panic!("not two points") };
+    let mut headers = store.list_headers().unwrap();
+    headers.retain(|header| Role::of(&header.summary.name).is_none());
+    let [point, aside] = &headers[..] else { panic!("not two points") };
     assert_eq!(aside.set_aside_for, point.summary.name);
     assert!(store.has_begun_return(&aside.summary.name).unwrap());
 
