@@ -370,6 +370,19 @@ fn a_failed_point_takes_its_release_back_before_anything_new_has_started() {
 }
 
 #[test]
+fn a_worker_that_restarts_during_an_update_waits_until_the_point_is_open() {
+    let mut world = start_wiki(1);
+    world.request(to_command(create_wiki("wiki:2"))).unwrap();
+    let services = ["worker".to_owned()].into();
+    world.request(Command::RestartServices { stack: "shop".to_owned(), services }).unwrap();
+    run_to(&mut world, PointStep::Starting);
+    assert_eq!(get_point(&world).writers, BTreeSet::from(["worker".to_owned()]));
+    world.run_for(MINUTE);
+    assert_eq!(get_point(&world).step, PointStep::Open);
+    assert_eq!(world.running_images("shop/worker").len(), 1);
+}
+
+#[test]
 fn a_second_release_takes_over_a_point_and_a_stop_leaves_it_closed() {
     let mut world = start_wiki(1);
     world.request(to_command(create_wiki("wiki:2"))).unwrap();

@@ -27,9 +27,9 @@ use wharf_cluster::{
     command::{Command, PointNews, TaskReport},
     ids::{Millis, NodeId, Timestamp, VolumeId},
     model::{
-        Condition, Dependency, HealthCheck, HealthTest, Mode, Mount, MountKind, NodeDescription, PointStep,
-        Port, RestartCondition, RestorePoint, Service, ServiceName, ServiceSpec, StackSpec, Submounts,
-        Switch, Task, TaskState,
+        Condition, Dependency, HealthCheck, HealthTest, Mode, Mount, MountKind, NodeDescription, NodeState,
+        PointStep, Port, RestartCondition, RestorePoint, Service, ServiceName, ServiceSpec, StackSpec,
+        Submounts, Switch, Task, TaskState,
     },
     releases::points::{ChoreKind, Work, find_work, list_chores, plan_return, report},
     state::State,
@@ -333,13 +333,23 @@ impl Scenario {
     /// gone.
     fn follow_volumes(&mut self) {
         let state = self.read_state();
-        let ids = VOLUMES.map(|name| state.volume(name).and_then(|volume| volume.id));
+        let ids = VOLUMES.map(|name| state.volume(name).filter(|volume| !volume.removing)?.id);
         if self.volumes.iter().zip(&ids).any(|(earlier, id)| earlier.is_some() && earlier != id) {
             self.data = Data::default();
             self.points.clear();
             self.results.reused_names += 1;
         }
         self.volumes = ids;
+        for node in state.nodes().filter(|node| node.status.state != NodeState::Down) {
+            let is_deleted = |name: &&str| {
+                node.volumes.to_delete.contains_key(*name)
+                    || state.volume(name).is_some_and(|volume| volume.removing && volume.data.is_on(node.id))
+            };
+            let names = Vec::from_iter(VOLUMES.into_iter().filter(is_deleted).map(str::to_owned));
+            if !names.is_empty() {
+                self.cluster.request(Command::ForgetVolumes { node: node.id, names });
+            }
+        }
         if self.wants_new_volumes && state.services().all(|service| *service.name.stack != *STACK) {
             self.wants_new_volumes = false;
             for name in VOLUMES {

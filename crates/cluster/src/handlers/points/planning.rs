@@ -96,6 +96,13 @@ impl<'a> Plan<'a> {
         self.find_earlier(service).is_none_or(|earlier| earlier.template != service.spec.template)
     }
 
+    /// Returns whether a service gets new tasks, but no new settings.
+    fn is_only_restarted(self, service: &'a Service) -> bool {
+        let wanted = &service.spec.template;
+        self.find_earlier(service).is_some_and(|earlier| earlier.template.has_same_settings(wanted))
+            && !legacy::is_old(self.state)
+    }
+
     /// Returns the services that bring another image.
     pub(super) fn find_renewed(self, graph: &Graph<'a>, predecessors: &Predecessors<'_>) -> Names<'a> {
         let mut renewed = graph.select(|service| match self.find_earlier(service) {
@@ -294,14 +301,17 @@ impl<'a> Plan<'a> {
         members: &Names<'a>,
         databases: &Names<'a>,
     ) -> RestorePoint {
-        let changed = graph.select(|own| members.contains(&*own.name.service) && self.is_changed(own));
+        // A worker that only restarts has nothing to prove, so it must not write before the point is open.
+        let is_tried = |own: &'a Service| self.is_changed(own) && !self.is_only_restarted(own);
+        let changed = graph.select(|own| members.contains(&*own.name.service) && is_tried(own));
         let needed = graph.add_dependencies(&changed.union(databases).copied().collect());
         let mut point = self.create_point();
         for service in graph.list(&members.union(&needed).copied().collect()) {
             let name = &*service.name.service;
-            if self.is_changed(service) {
+            let is_needed = needed.contains(name) || self.holds_data(service);
+            if is_tried(service) || (is_needed && self.is_changed(service)) {
                 point.services.insert(name.to_owned(), self.hold(service));
-            } else if needed.contains(name) || self.holds_data(service) {
+            } else if is_needed {
                 point.dependencies.insert(name.to_owned());
             } else if can_run(self.state, service) {
                 point.writers.insert(name.to_owned());
