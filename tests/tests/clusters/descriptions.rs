@@ -84,18 +84,14 @@ fn check_logs(cluster: &Cluster) {
 }
 
 fn check_descriptions(cluster: &Cluster) {
-    let shared = [
-        "command: sh -c 'echo \"uses $DB_HOST\"; sleep 1h'",
-        "shop_data:/srv/data",
-        "healthcheck.interval: 1s",
-        "Route:",
-    ];
+    let shared = ["shop_data:/srv/data", "healthcheck.interval: 1s", "Route:"];
     let text = cluster.run_ok(&["describe", "shop/web"]);
     assert_contains(&text, &shared);
-    assert_contains(&text, &["COLOUR=teal", "DEBUG=0"]);
+    assert_contains(&text, &["COLOUR=teal", "DEBUG=0", "command: sh -c 'echo \"uses $DB_HOST\"; sleep 1h'"]);
     let text = cluster.run_ok(&split("--context ann describe shop"));
     assert_contains(&text, &shared);
     assert!(text.contains("COLOUR=") && !text.contains("teal"), "{text}");
+    assert!(text.contains("command: ") && !text.contains("sleep 1h"), "{text}");
 }
 
 fn check_project(cluster: &Cluster, image: &str) {
