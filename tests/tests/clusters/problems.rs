@@ -283,6 +283,8 @@ fn check_all_kinds_are_seen(observer: &Observer) {
         Kind::OutOfMemory,
         // The module `stores` causes it.
         Kind::SecretOutdated,
+        // The module `nightly_backups` causes it.
+        Kind::NotSaved,
         Kind::NoTrustedNode,
         Kind::DnsFailing,
         Kind::ClusterTimeWrong,

@@ -333,13 +333,6 @@ impl Scenario {
     /// gone.
     fn follow_volumes(&mut self) {
         let state = self.read_state();
-        let ids = VOLUMES.map(|name| state.volume(name).filter(|volume| !volume.removing)?.id);
-        if self.volumes.iter().zip(&ids).any(|(earlier, id)| earlier.is_some() && earlier != id) {
-            self.data = Data::default();
-            self.points.clear();
-            self.results.reused_names += 1;
-        }
-        self.volumes = ids;
         for node in state.nodes().filter(|node| node.status.state != NodeState::Down) {
             let is_deleted = |name: &&str| {
                 node.volumes.to_delete.contains_key(*name)
@@ -356,6 +349,14 @@ impl Scenario {
                 self.cluster.request(Command::RemoveVolume { name: name.to_owned(), force: true });
             }
         }
+        let state = self.read_state();
+        let ids = VOLUMES.map(|name| state.volume(name).filter(|volume| !volume.removing)?.id);
+        if self.volumes.iter().zip(&ids).any(|(earlier, id)| earlier.is_some() && earlier != id) {
+            self.data = Data::default();
+            self.points.clear();
+            self.results.reused_names += 1;
+        }
+        self.volumes = ids;
     }
 
     /// Checks that the stack still lists each point that the nodes have, and the release to which it leads.
