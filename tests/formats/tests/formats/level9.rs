@@ -68,10 +68,10 @@ pub fn check_repository(level: u8) {
     cluster.run_line("volume create shop_data --node a1");
     cluster.run_line("volume restore shop_data --backup latest --yes");
     let file = cluster.agent_dirs(0).1.join("volumes/shop_data/_data/file");
-    assert_eq!(fs::read_to_string(file).unwrap(), "saved\n");
+    assert_eq!(fs::read_to_string(file).expect("read the file"), "saved\n");
 
     cluster.kill_agent(0);
-    fs::remove_dir_all(cluster.path("repository")).unwrap();
+    fs::remove_dir_all(cluster.path("repository")).expect("remove the repository");
     restore_state(&mut cluster, level);
     assert!(cluster.run_line("get services").contains("more/ledger"));
 }

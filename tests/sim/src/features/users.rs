@@ -6,6 +6,7 @@ use super::{
     release::{DEFECTS, Defect},
     visitors::has_route,
 };
+use crate::workload::SHARED_VOLUME;
 use std::collections::{BTreeMap, BTreeSet};
 use wharf_cluster::{
     command::{Command, SourceChange},
@@ -15,6 +16,7 @@ use wharf_cluster::{
         Availability, BackupHistory, BackupPolicy, BackupResult, ClusterRepository, DefaultBackups,
         DeploymentState, Schedule, Service, Source, Switch,
     },
+    notices::list_unsaved_data,
     preview::{Fate, plan_drain},
     releases::create_undo,
 };
@@ -266,6 +268,14 @@ impl Scenario {
             project.release(Defect::None, |_| true);
             project.blueprint.revision += 1;
             self.deliver(index);
+        }
+    }
+
+    /// Says that shared file systems need no backups. Their storage has its own.
+    pub(super) fn decline_backups_of_shares(&mut self) {
+        let unsaved = list_unsaved_data(&self.state).into_iter();
+        for found in unsaved.filter(|found| found.id.data.as_str().ends_with(SHARED_VOLUME)) {
+            self.platform.request(Command::DismissNotice { id: found.id });
         }
     }
 
