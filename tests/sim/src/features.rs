@@ -291,7 +291,7 @@ impl Scenario {
         if std::mem::replace(&mut self.commands, commands) != commands {
             self.observer.observe(&*self.platform, &state, &self.projects, &mut self.findings);
             self.ledger.observe(&*self.platform, &state, &mut self.findings);
-            self.decline_backups_of_shares();
+            self.decline_missing_backups();
         }
         self.serve(self.platform.now() - before);
         Ok(())

@@ -6,7 +6,6 @@ use super::{
     release::{DEFECTS, Defect},
     visitors::has_route,
 };
-use crate::workload::SHARED_VOLUME;
 use std::collections::{BTreeMap, BTreeSet};
 use wharf_cluster::{
     command::{Command, SourceChange},
@@ -271,10 +270,9 @@ impl Scenario {
         }
     }
 
-    /// Says that shared file systems need no backups. Their storage has its own.
-    pub(super) fn decline_backups_of_shares(&mut self) {
-        let unsaved = list_unsaved_data(&self.state).into_iter();
-        for found in unsaved.filter(|found| found.id.data.as_str().ends_with(SHARED_VOLUME)) {
+    /// Follows the remedy for data that the nightly backups cannot include, such as a shared file system.
+    pub(super) fn decline_missing_backups(&mut self) {
+        for found in list_unsaved_data(&self.state) {
             self.platform.request(Command::DismissNotice { id: found.id });
         }
     }
