@@ -27,8 +27,9 @@ use std::{
     time::Duration,
 };
 use tokio::time::{Instant, sleep};
-use wharf_client::{apply::Stack, rollout::is_final};
+use wharf_client::{apply::Stack, problems::list_problems, rollout::is_final};
 use wharf_cluster::model::{Availability, NodeState, TaskState};
+use wharf_problems::TypedProblem;
 use wharf_proto::v1::{
     GetRequest, Kind, ListRoutesRequest, Node, ProxyDescription, ProxyNode, RemoveStackRequest, Service, Task,
 };
@@ -94,6 +95,12 @@ pub(super) fn can_test(node: &Node) -> bool {
 pub(super) async fn test_network(client: &Client, nodes: &[&Node]) -> Result<Outcome> {
     if nodes.is_empty() {
         return Ok(Outcome::default());
+    }
+    // The observers need the network of their node, which the new nodes of a silent cluster give to nobody.
+    let problems = list_problems(client, "").await.unwrap_or_default().problems;
+    if problems.iter().any(|problem| problem.kind() == Some(wharf_problems::Kind::ClusterSilent)) {
+        let skipped = Finding::warning("the network", "it was not tested, because the cluster is silent");
+        return Ok(Outcome { findings: vec![skipped], ..Outcome::default() });
     }
     remove_abandoned_stacks(client).await?;
     let stack = format!("{STACK_PREFIX}{}", &uuid::Uuid::new_v4().simple().to_string()[..RANDOM_DIGITS]);

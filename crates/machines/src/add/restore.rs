@@ -182,8 +182,8 @@ impl<'a> Restore<'a> {
         print_line(if self.args.original_is_gone {
             "then: take over the channels, schedules, DNS records and repositories of the original"
         } else {
-            "it stays silent, as in a drill, and starts no writer of shared storage; but its containers reach what their \
-             settings name, such as a mail server"
+            "it stays silent, as in a drill: it starts no writer of shared storage, and its containers reach nothing \
+             outside"
         })
     }
 
