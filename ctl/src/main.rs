@@ -68,7 +68,7 @@ fn main() -> ExitCode {
     }
     // Threads that still read from a terminal or a file must not delay the exit.
     runtime.shutdown_background();
-    match result {
+    let exit_code = match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             // Without a message, only the exit code counts, such as the exit code of a program in a
@@ -78,7 +78,9 @@ fn main() -> ExitCode {
             }
             ExitCode::from(failure.exit_code)
         }
-    }
+    };
+    output::print_context_reminder();
+    exit_code
 }
 
 /// Returns the parsed command line, and the name of its subcommand.

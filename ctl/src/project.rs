@@ -60,7 +60,7 @@ pub(crate) fn load_outline(files: &ComposeFileArgs, warnings: Warnings) -> Resul
 
 fn reject_files(diagnostics: &Diagnostics) -> Failure {
     // Each diagnostic cleans its own text, and begins its own line.
-    eprint!("{}\n", crate::output::add_context(diagnostics.to_string().trim_end()));
+    eprint!("{}\n", crate::output::note_commands(diagnostics.to_string().trim_end()));
     Failure::failed("the Compose file is invalid; nothing was changed")
 }
 

@@ -10,15 +10,14 @@ macro_rules! eprint {
     };
 }
 
-/// Like [`eprint!`], but also cleans its message, which may contain any user's text, and adds `--context` to
-/// its advice.
+/// Like [`eprint!`], but also cleans its message, which may contain any user's text.
 #[macro_export]
 macro_rules! eprintln {
     () => {
         eprint!("\n")
     };
     ($($argument:tt)*) => {
-        eprint!("{}\n", wharf_units::text::clean_message(&$crate::output::add_context(&format!($($argument)*))))
+        eprint!("{}\n", wharf_units::text::clean_message($crate::output::note_commands(&format!($($argument)*))))
     };
 }
 

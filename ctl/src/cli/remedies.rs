@@ -47,16 +47,24 @@ fn list_word_lists(source: &str) -> Vec<Vec<String>> {
     lists
 }
 
-/// Returns the word lists of the rejections in a directory and below it.
-fn list_remedies_of_rejections(directory: &Path) -> Vec<Vec<String>> {
-    let mut lists = Vec::new();
+/// Returns the text of each Rust file in a directory and below it.
+fn read_sources(directory: &Path) -> Vec<String> {
+    let mut sources = Vec::new();
     for entry in fs::read_dir(directory).expect("it is a directory") {
         let path = entry.expect("it can be listed").path();
         if path.is_dir() {
-            lists.extend(list_remedies_of_rejections(&path));
-            continue;
+            sources.extend(read_sources(&path));
+        } else if path.extension().is_some_and(|extension| extension == "rs") {
+            sources.push(fs::read_to_string(path).expect("it is a source file"));
         }
-        let source = fs::read_to_string(path).expect("it is a source file");
+    }
+    sources
+}
+
+/// Returns the word lists of the rejections in a directory and below it.
+fn list_remedies_of_rejections(directory: &Path) -> Vec<Vec<String>> {
+    let mut lists = Vec::new();
+    for source in read_sources(directory) {
         // The remedies are between the name of the method and its closure.
         let calls = [".advise(", ".advise_as("].into_iter().flat_map(|method| source.split(method).skip(1));
         lists.extend(calls.flat_map(|call| list_word_lists(call.split("|[").next().unwrap_or_default())));
@@ -118,10 +126,20 @@ fn each_message_advises_commands_and_options_that_exist() {
     let root = Cli::command();
     assert_eq!(find_unknown_word(&root, "volume delete data"), Some("delete"));
     assert_eq!(find_unknown_word(&root, "volume rm data --to a1"), Some("--to"));
-    let entries = include_str!("../../../crates/ctl-base/src/output/advice.txt")
-        .lines()
-        .filter_map(|entry| entry.split_once("[wharf]"));
-    let faults =
-        Vec::from_iter(entries.filter(|(_, arguments)| find_unknown_word(&root, arguments).is_some()));
+    let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let sources = ["agent", "controller", "crates/cluster", "crates/machines", "ctl"]
+        .into_iter()
+        .flat_map(|name| read_sources(&workspace.join(name).join("src")));
+    let (mut count, mut faults) = (0, Vec::new());
+    for source in sources {
+        let code = source.split("#[cfg(test)]\nmod tests {").next().unwrap();
+        let lines = code.lines().filter(|line| !line.trim_start().starts_with("//"));
+        for rest in lines.flat_map(|line| line.split(concat!(": wharf", " ")).skip(1)) {
+            let arguments = rest.split(['{', '"', '\\']).next().unwrap();
+            count += 1;
+            faults.extend(find_unknown_word(&root, arguments).map(|word| format!("{word} in: {rest}")));
+        }
+    }
     assert!(faults.is_empty(), "{faults:#?}");
+    assert!(count >= 100, "only {count} commands were found; has their form changed?");
 }

@@ -207,7 +207,7 @@ fn split_tokens(code: &str) -> Vec<(usize, Token<'_>)> {
 }
 
 /// Returns the length of the string literal with which `code` begins.
-pub fn measure_string(code: &str) -> Option<usize> {
+fn measure_string(code: &str) -> Option<usize> {
     if let Some(raw) = code.strip_prefix('r').or_else(|| code.strip_prefix("br")) {
         let content = raw.trim_start_matches('#').strip_prefix('"')?;
         let end = format!("\"{}", "#".repeat(raw.len() - content.len() - 1));

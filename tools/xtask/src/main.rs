@@ -1,6 +1,5 @@
 //! Chores of developers. `cargo xtask` lists them.
 
-mod advice;
 mod dependencies;
 mod facts;
 mod layers;
@@ -24,7 +23,7 @@ enum Work {
 }
 
 /// Name, description and work of each chore.
-const CHORES: [(&str, &str, Work); 17] = [
+const CHORES: [(&str, &str, Work); 16] = [
     (
         "check",
         "check the format, all lints, the libraries and the manual",
@@ -37,7 +36,6 @@ const CHORES: [(&str, &str, Work); 17] = [
         Work::Script("tools/scripts/prove.py"),
     ),
     ("tidy", "check only the project's own rules", Work::Function(tidy)),
-    ("advice", "renew the list of the messages that advise a command", Work::Function(write_advice)),
     ("book", "build the manual as a book: [--open]", Work::Script("tools/scripts/book")),
     ("fuzz", "fuzz the parsers: [SECONDS [TARGET...]] (root)", Work::Script("tools/scripts/fuzz")),
     ("pictures", "renew the pictures of the console (root)", Work::Script("tools/scripts/pictures")),
@@ -98,10 +96,6 @@ fn main() -> Result<()> {
     }
 }
 
-fn write_advice() -> Result<()> {
-    advice::write_list(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize()?)
-}
-
 fn print_licences() -> Result<()> {
     let metadata = MetadataCommand::new().exec().context("cannot read the workspace")?;
     print!("{}", licences::list(&metadata)?);
@@ -109,8 +103,8 @@ fn print_licences() -> Result<()> {
 }
 
 /// Checks the dependencies, the layers, the source files, the links and line widths of the documentation,
-/// that pure crates use no clock, randomness or I/O, that no fact is read from a sentence, that advice can
-/// get `--context`, and where feature levels are compared. Prints every problem before it fails.
+/// that pure crates use no clock, randomness or I/O, that no fact is read from a sentence, and where
+/// feature levels are compared. Prints every problem before it fails.
 fn tidy() -> Result<()> {
     let metadata = MetadataCommand::new().no_deps().exec().context("cannot read the workspace")?;
     let root = metadata.workspace_root.as_std_path();
@@ -119,7 +113,6 @@ fn tidy() -> Result<()> {
     problems.extend(sources::check(&metadata, root)?);
     problems.extend(layers::check(&metadata)?);
     problems.extend(facts::check(root)?);
-    problems.extend(advice::check(root)?);
     problems.extend(replay::check(root)?);
     problems.extend(levels::check(root)?);
     problems.extend(links::check(root)?);

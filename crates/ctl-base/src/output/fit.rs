@@ -90,7 +90,7 @@ impl Grid {
     /// command would be split, they go below their rows.
     pub fn into_wrapped_table(mut self, width: usize) -> super::Table {
         let splits_command = self.find_excess(width) > 0
-            && self.rows.iter().filter_map(|row| row.last()).any(|text| !find_commands(text).is_empty());
+            && self.rows.iter().filter_map(|row| row.last()).any(|text| find_commands(text).next().is_some());
         if (self.fits_when_wrapped(width) && !splits_command) || !self.ends_with_sentences() {
             let wrapped_width = self.find_wrapped_width(width);
             return self.into_table(wrapped_width);

@@ -1,6 +1,6 @@
 //! Writes lines to standard output. Lines for people are cleaned here, so that no caller can forget it.
 
-use super::{add_context, use_colours};
+use super::{note_commands, use_colours};
 use crate::failure::{Failure, Result};
 use serde::Serialize;
 use std::io::{Write, stdout};
@@ -20,7 +20,7 @@ pub fn print_line(text: &str) -> Result<()> {
 /// # Errors
 /// If standard output cannot be written.
 pub fn print_sentence(sentence: &str) -> Result<()> {
-    print_exact(&escape_value(&add_context(sentence)))
+    print_exact(&escape_value(note_commands(sentence)))
 }
 
 /// Prints a line of `--output name`.
@@ -47,9 +47,9 @@ pub fn print_exact(data: &str) -> Result<()> {
     Ok(writeln!(stdout().lock(), "{data}")?)
 }
 
-/// Cleans a text whose lines we have laid out, and adds `--context` to its advice.
+/// Cleans a text whose lines we have laid out.
 pub fn clean_lines(text: &str, keeps_colours: bool) -> String {
-    let text = &*add_context(text);
+    let text = note_commands(text);
     let mut clean = String::with_capacity(text.len());
     let mut start = 0;
     for (index, found) in text.match_indices(['\n', '\t', '\x1b']) {

@@ -1,7 +1,7 @@
 //! Colours and line wrapping for human-readable output. Output for scripts has neither.
 
 use super::{
-    advice::{add_context, find_commands},
+    advice::{find_commands, note_commands},
     cells::{measure, split_after_wide_letters},
     fit::find_terminal_width,
     use_colours,
@@ -68,7 +68,7 @@ impl Style {
         let mut column = measure(&clean_output(start));
         let mut is_first = true;
         for (ink, part) in parts {
-            let part = escape_value(&add_context(part));
+            let part = escape_value(note_commands(part));
             let mut words = String::new();
             for (spaces, word) in self.split_words(part.trim_matches(' '), indent) {
                 let length = measure(word);
@@ -98,7 +98,7 @@ impl Style {
     fn split_words(self, text: &str, indent: usize) -> Vec<(usize, &str)> {
         let mut pieces = Vec::new();
         let mut spaces = 0;
-        let commands = find_commands(text);
+        let commands = Vec::from_iter(find_commands(text));
         let (mut start, mut end) = (0, 0);
         for part in text.split(' ') {
             end += part.len();

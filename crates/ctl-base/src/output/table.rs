@@ -5,9 +5,9 @@
 //! the layout of their first table, so that later rows line up with it.
 
 use super::{
-    Ink, Style, add_context, find_terminal_width,
+    Ink, Style, find_terminal_width,
     fit::{KEPT_COLUMNS, SPACING},
-    measure, use_colours,
+    measure, note_commands, use_colours,
 };
 use comfy_table::{Cell, Color, ColumnConstraint, ContentArrangement, Width, presets::NOTHING};
 use wharf_units::text::{clean_output_line, escape_value};
@@ -216,8 +216,8 @@ impl Table {
 pub(super) fn clean_row(headers: &[impl AsRef<str>], cells: &mut [String]) {
     for (column, cell) in cells.iter_mut().enumerate() {
         let is_output = headers.get(column).is_some_and(|header| OUTPUT_COLUMNS.contains(&header.as_ref()));
-        let text = add_context(cell);
-        *cell = if is_output { clean_output_line(&text) } else { escape_value(&text) };
+        let text = note_commands(cell);
+        *cell = if is_output { clean_output_line(text) } else { escape_value(text) };
     }
 }
 

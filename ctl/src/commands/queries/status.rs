@@ -8,8 +8,7 @@ use crate::{
     client::{Client, list_request},
     failure::{FAILED, Failure, Result},
     output::{
-        Ink, Style, add_context, advise_wharf, find_advice_context, print_json_line, print_line, print_name,
-        print_value,
+        Ink, Style, advise_wharf, find_advice_context, print_json_line, print_line, print_name, print_value,
         time::{format_age, format_distance, format_timestamp, now_millis},
     },
     steps::accounts::fetch_firewall_hints,
@@ -197,7 +196,7 @@ fn format_problem(problem: &Problem, indent: &str, time: &str) -> String {
         problem.details.iter().map(|line| wrap(Ink::Faint, &format!("> {}", clean_output_line(line)))),
     );
     for remedy in &problem.remedies {
-        let text = add_context(&remedy.text);
+        let text = &remedy.text;
         let command = remedy.format_command(find_advice_context());
         // A command stays on one line, so that it can be copied.
         let gap = if style.fits(&format!("{inner}{text} {command}")) {
@@ -205,7 +204,7 @@ fn format_problem(problem: &Problem, indent: &str, time: &str) -> String {
         } else {
             format!("\n{inner}  ")
         };
-        lines.push(format!("{}{gap}{}", wrap(Ink::Plain, &text), style.paint(Ink::Cyan, &command)));
+        lines.push(format!("{}{gap}{}", wrap(Ink::Plain, text), style.paint(Ink::Cyan, &command)));
     }
     lines.join("\n")
 }
