@@ -44,7 +44,7 @@ pub use backup::{Backup, InspectFormat, Restore, RestoreOnMachine};
 pub use balance::{Rebalance, Switch};
 pub use cluster::{ContextCommand, ControllerCommand, NodeCommand, TokenCommand, TokenRole};
 pub use command::Command;
-pub use help::build_parser;
+pub use help::{HELP_ALL, build_full_parser, build_parser};
 pub use image::{
     BuildImage, ImageCommand, ImageUpdates, Import, InspectImage, ListImages, Load, NodeSelection,
     ProgressMode, PullImage, PushImage, RegistryArgs, Save,

@@ -116,6 +116,9 @@ fn print_usage_error(error: &clap::Error) -> ExitCode {
         eprintln!("error: unknown command {command}; {hint}");
         return ExitCode::from(failure::USAGE);
     }
+    if error.kind() == ErrorKind::MissingSubcommand && usage::wants_all_commands() {
+        return cli::build_full_parser().print_long_help().map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
+    }
     // Without a subcommand, print the help. clap only does that if there is no argument at all, and it counts
     // a variable such as WHARF_CONTEXT as one. So the line is parsed again with `-h`.
     if error.kind() == ErrorKind::MissingSubcommand

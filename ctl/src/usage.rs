@@ -23,6 +23,12 @@ fn find_command() -> Option<String> {
     matches.subcommand_name().map(str::to_owned)
 }
 
+/// Returns whether a line without a command asks for the list of all commands.
+pub fn wants_all_commands() -> bool {
+    let matches = cli::build_parser().subcommand_required(false).try_get_matches();
+    matches.is_ok_and(|matches| matches.get_flag(cli::HELP_ALL))
+}
+
 /// Returns the name of the command of `wharf compose`, although its arguments are wrong.
 fn find_verb() -> Option<String> {
     let matches = cli::build_parser().ignore_errors(true).try_get_matches().ok()?;

@@ -46,11 +46,11 @@ find_newest_version() {
     readelf --version-info --wide "${@:2}" | sed -n "s/.*Name: $1_\([0-9.]*\) .*/\1/p" | sort -V | tail -n 1
 }
 
-# write_page FILE COMMAND...: writes the manual page of a command. The file's extension is the section.
+# write_page FILE COMMAND...: writes a manual page with the help that the command prints. The file's extension is the section.
 write_page() {
     local name=${1##*/} about
     name=${name%.*}
-    "${@:2}" --help >"$work/help"
+    "${@:2}" >"$work/help"
     about=$(head -n 1 "$work/help")
     # help2man runs a program with --help, and names the page after that program.
     printf '#!/bin/sh\nexec cat "%s"\n' "$work/help" >"$work/$name"
@@ -65,10 +65,10 @@ write_manual() {
     local name
     mkdir -p "$1"/man{1,8}
     # In section 1, two of these names belong to the commands `wharf controller` and `wharf registry`.
-    for name in wharf-{agent,controller,registry}; do write_page "$1/man8/$name.8" "$bin/$name"; done
-    write_page "$1/man1/wharf.1" "$bin/wharf"
-    for name in $("$bin/wharf" --help | sed -n '1,/^Options:/s/^  \([a-z][a-z-]*\) .*/\1/p'); do
-        write_page "$1/man1/wharf-$name.1" "$bin/wharf" "$name"
+    for name in wharf-{agent,controller,registry}; do write_page "$1/man8/$name.8" "$bin/$name" --help; done
+    write_page "$1/man1/wharf.1" "$bin/wharf" --help-all
+    for name in $("$bin/wharf" --help-all | sed -n '1,/^Options:/s/^  \([a-z][a-z-]*\) .*/\1/p'); do
+        write_page "$1/man1/wharf-$name.1" "$bin/wharf" "$name" --help
     done
 }
 

@@ -1,7 +1,7 @@
 //! Generates `docs/commands.md` from the help of every command, and notices if a command or flag that scripts
 //! may use is removed.
 
-use super::build_parser;
+use super::build_full_parser;
 use clap::Command;
 use std::{collections::BTreeSet, fs, path::Path};
 
@@ -78,7 +78,7 @@ fn commands_and_flags(help: &str) -> BTreeSet<String> {
 #[test]
 fn no_command_or_flag_disappears() {
     // The help must not depend on the width of the terminal and on environment variables.
-    let mut command = build_parser().term_width(100).mut_args(|argument| argument.hide_env_values(true));
+    let mut command = build_full_parser().term_width(100).mut_args(|argument| argument.hide_env_values(true));
     command.build();
     let help = render_help(&mut command);
     let mut current = format!("{INTRODUCTION}\n## `wharf`\n\n```text\n{help}```\n");

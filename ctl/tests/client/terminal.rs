@@ -116,6 +116,15 @@ fn a_broken_service_has_a_state_and_no_green_word() {
 }
 
 #[test]
+fn the_help_lists_the_daily_commands_and_names_the_way_to_the_rest() {
+    let cluster = Cluster::start(0);
+    let daily = cluster.run(&["--help"]).expect_success();
+    assert!(daily.contains("wharf --help-all") && !daily.contains("  port-forward "), "{daily}");
+    let all = cluster.run(&["--help-all"]).expect_success();
+    assert!(all.contains("  apply ") && all.contains("  port-forward "), "{all}");
+}
+
+#[test]
 fn a_missing_subcommand_prints_the_help_also_with_a_variable() {
     let cluster = Cluster::start(0);
     for (args, expected) in [(&[][..], "Run and manage containers"), (&["notify"], "List silences")] {
