@@ -17,8 +17,8 @@ pub struct Adopt {
     /// Look only at the Docker of this node, also if it is not trusted
     #[arg(long, value_name = "NODE")]
     pub node: Option<String>,
-    /// Show the plan and exit
-    #[arg(long)]
+    /// Print the plan, and change nothing
+    #[arg(long, visible_alias = "dry-run")]
     pub plan: bool,
     /// Node whose data to take for a volume that several nodes of a swarm have; can be repeated
     #[arg(long = "volume", value_name = "NAME=NODE", value_parser = parse_choice, conflicts_with = "undo")]

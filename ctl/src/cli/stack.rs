@@ -31,8 +31,8 @@ pub struct Apply {
     pub services: Vec<String>,
     #[command(flatten)]
     pub files: ComposeFileArgs,
-    /// Show the plan and exit
-    #[arg(long)]
+    /// Print the plan, and change nothing
+    #[arg(long, visible_alias = "dry-run")]
     pub plan: bool,
     /// Build and push the images of services with a build section first; missing images are always built
     #[arg(long)]
@@ -213,8 +213,8 @@ pub struct Update {
     /// Environment variable to remove
     #[arg(long, value_name = "KEY")]
     pub env_rm: Vec<String>,
-    /// Show the plan and exit
-    #[arg(long)]
+    /// Print the plan, and change nothing
+    #[arg(long, visible_alias = "dry-run")]
     pub plan: bool,
     /// When to resolve image tags to digests
     #[arg(long, env = "WHARF_RESOLVE_IMAGE", default_value = "always", value_name = "WHEN")]

@@ -67,7 +67,8 @@ fn apply_plans_a_stack_and_waits_until_it_runs() {
 #[test]
 fn a_plan_changes_nothing() {
     let cluster = start_cluster_with_plan(0);
-    for args in [&["plan", "-f", "stack.yaml"][..], &["apply", "--plan", "-f", "stack.yaml"]] {
+    for args in [&["plan"][..], &["apply", "--plan"], &["apply", "--dry-run"]] {
+        let args = &[args, &["-f", "stack.yaml"]].concat();
         assert!(cluster.run(args).expect_success().starts_with("Stack shop is new.\n"));
     }
     let json: serde_json::Value =
