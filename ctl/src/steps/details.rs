@@ -189,7 +189,9 @@ fn format_settings(service: &Service) -> String {
             text += &wrap(&format!("{label} "), value);
         } else {
             text.extend([label, "\n".to_owned()]);
-            text.extend(values.iter().map(|value| wrap("    ", value)));
+            // The lines of a script keep their indentation.
+            let indent = |value: &str| " ".repeat(4 + value.len() - value.trim_start_matches(' ').len());
+            text.extend(values.iter().map(|value| wrap(&indent(value), value)));
         }
     }
     if text.is_empty() { text } else { format!("\nSettings:\n{text}") }

@@ -2,10 +2,10 @@
 
 use crate::{
     diff::{Notation, Setting, collect_settings, split_map_entry},
-    model::ServiceSpec,
+    model::{HealthTest, ServiceSpec},
 };
 use std::collections::BTreeMap;
-use wharf_units::text::quote_word;
+use wharf_units::text::{escape_value, quote_value, quote_word};
 
 /// Returns the values of all settings that differ from their defaults, by the name of the setting.
 #[must_use]
@@ -16,8 +16,14 @@ pub fn list_settings(spec: &ServiceSpec) -> BTreeMap<String, Vec<String>> {
     let container = &spec.template.container;
     for (name, words) in [("command", &container.command), ("entrypoint", &container.entrypoint)] {
         if let Some(words) = words {
-            settings.insert(name.to_owned(), Setting::Text(join_words(words)));
+            settings.insert(name.to_owned(), Setting::List(format_command(words)));
         }
+    }
+    if let Some(check) = &container.healthcheck
+        && let HealthTest::Exec(_) | HealthTest::Shell(_) = check.test
+    {
+        let words = check.test.to_words();
+        settings.insert("healthcheck.test".to_owned(), Setting::List(format_command(&words)));
     }
     let mut listed: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for (name, setting) in settings {
@@ -41,10 +47,58 @@ pub fn list_settings(spec: &ServiceSpec) -> BTreeMap<String, Vec<String>> {
     listed
 }
 
-/// Joins the words of a command, quoted as a shell would need them. An empty command is written as `[]`.
-fn join_words(words: &[String]) -> String {
+/// Returns the lines of a command as a Compose file has them: one line with the quotes of a shell, or a list
+/// if a word has several lines or invisible characters.
+fn format_command(words: &[String]) -> Vec<String> {
     if words.is_empty() {
-        return "[]".to_owned();
+        return vec!["[]".to_owned()];
     }
-    Vec::from_iter(words.iter().map(|word| quote_word(word))).join(" ")
+    if words.iter().all(|word| is_visible(word)) {
+        return vec![Vec::from_iter(words.iter().map(|word| quote_word(word))).join(" ")];
+    }
+    words.iter().flat_map(|word| format_item(word)).collect()
+}
+
+/// Returns the lines of an item of a YAML list.
+fn format_item(word: &str) -> Vec<String> {
+    let text = word.strip_suffix('\n').unwrap_or(word);
+    let is_block = word.contains('\n')
+        && !text.ends_with('\n')
+        && text.split('\n').all(|line| is_visible(line) && !line.ends_with(' '));
+    if !is_block {
+        // Without quotes, a bar would begin a block.
+        let item = if matches!(word, "|" | "|-") { format!("\"{word}\"") } else { quote_value(word) };
+        return vec![format!("- {item}")];
+    }
+    let start = if text == word { "- |-" } else { "- |" };
+    [start.to_owned()].into_iter().chain(text.split('\n').map(|line| format!("  {line}"))).collect()
+}
+
+fn is_visible(text: &str) -> bool {
+    escape_value(text) == text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_command_looks_as_in_its_file() {
+        for (words, shown) in [
+            (&[][..], "[]"),
+            (&["echo", "a b"], "echo 'a b'"),
+            (&["echo", "a", "b"], "echo a b"),
+            (&["echo", r"a\nb"], r"echo 'a\nb'"),
+            (
+                &["sh", "-c", "if x; then\n  echo \"$A\"\nfi\n"],
+                "- sh\n- -c\n- |\n  if x; then\n    echo \"$A\"\n  fi",
+            ),
+            (&["echo", "a\nb"], "- echo\n- |-\n  a\n  b"),
+            (&["echo", "a \nb"], "- echo\n- \"a \\nb\""),
+            (&["echo", "a\tb", "|"], "- echo\n- \"a\\tb\"\n- \"|\""),
+        ] {
+            let words = Vec::from_iter(words.iter().map(|word| (*word).to_owned()));
+            assert_eq!(format_command(&words).join("\n"), shown);
+        }
+    }
 }
