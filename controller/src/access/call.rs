@@ -27,7 +27,7 @@ use crate::{
 };
 use wharf_cluster::{
     access::{Refusal, Rights, SocketUpdate},
-    command::{Command, Impact},
+    command::Command,
     handlers::derive_events,
     ids::RequestId,
     model::{AuditEntry, Delegate, NetworkSpec, Principal, ServiceName, ServiceSpec},
@@ -131,16 +131,16 @@ impl Call {
     }
 
     /// Checks a command, proposes it, and waits until it is applied. A repeated request id returns the first
-    /// result. A change of specs is refused here, so that no handler can forget the check of its losses.
+    /// result. A command that can lose data is refused here, so that no handler can forget its check.
     pub(crate) async fn propose(&self, request: RequestId, command: Command) -> Result<Committed, Status> {
-        if matches!(command.find_impact(), Impact::Specs(_)) {
+        if command.find_impact().can_lose_data() {
             return Err(Status::internal("the change has skipped the check of its data; report this fault"));
         }
         self.propose_change(request, command).await
     }
 
-    /// Works as [`Call::propose`], also for a change of specs. That must have passed `plans::check_losses` or
-    /// `plans::check_plan`, unless its user has accepted the loss.
+    /// Works as [`Call::propose`], also for a command that can lose data. That must have passed
+    /// `plans::check_losses` or `plans::check_plan`, unless its user has accepted the loss.
     pub(crate) async fn propose_change(
         &self,
         request: RequestId,

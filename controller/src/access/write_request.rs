@@ -22,7 +22,7 @@ pub(crate) async fn write(call: &Call, request_id: &[u8], command: Command) -> R
     Ok(create_response(index, reply))
 }
 
-/// Works as [`write()`], for a change of specs whose losses are checked or accepted.
+/// Works as [`write()`], for a command whose losses are checked or accepted.
 pub(crate) async fn write_change(
     call: &Call,
     request_id: &[u8],

@@ -31,7 +31,7 @@ mod requests;
 mod unmentioned;
 
 pub use change::Change;
-pub use effects::{check_losses, check_plan, describe_data_effects};
+pub use effects::{check_losses, check_plan, describe_data_effects, needs_consent};
 pub use image_volumes::ImageReader;
 pub(crate) use image_volumes::NodeImages;
 pub use requests::{StackApplication, prepare_application};
@@ -166,7 +166,7 @@ async fn create_plan(
     let deleted = effects::describe_deleted_volumes(requester, state, &command);
     let mut data_effects = effects::find_effects(images, state, &command, &stack).await?;
     if matches!(change, Change::Rollback(_)) {
-        // An undo has no files, and asks for its own consent.
+        // The earlier release had most of these effects too. `check_losses` compares them with what has run.
         for effect in &mut data_effects {
             effect.is_shown_by_file = true;
         }

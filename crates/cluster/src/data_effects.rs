@@ -8,6 +8,7 @@
 //! * `successors`: which new service takes the place of one that is gone
 //! * `contents`: what a service finds at a path, and what stays behind
 //! * `writers`: who writes the data, and with which image; `earlier_images`: which of those is a step back
+//! * `containers`: the same for a single container, which no file declares
 //! * `copies`: backups, standbys and deletions
 //! * `elsewhere`: data under another stack's name, or on another node
 //! * `ownerless`: found or restored volumes that no service gets
@@ -15,6 +16,7 @@
 //! * `text`: the words for an effect
 
 mod adopted_files;
+mod containers;
 mod contents;
 mod copies;
 mod earlier_images;
@@ -25,6 +27,7 @@ mod text;
 mod uses;
 mod writers;
 
+pub use containers::{ACCEPT_LOSS_LABEL, list_container_effects};
 pub(crate) use earlier_images::find_started_spec;
 pub use elsewhere::add_node_effects;
 

@@ -2,9 +2,25 @@
 //! converts it for good.
 
 use crate::{
-    model::{ImageParts, find_program},
+    model::{ContainerSpec, ImageParts, find_program},
     versions::Version,
 };
+
+/// Commands that start the servers in the usual images of these databases.
+const SERVER_COMMANDS: [&str; 12] = [
+    "cassandra",
+    "couchdb",
+    "eswrapper",
+    "influxd",
+    "mariadbd",
+    "mongod",
+    "mysqld",
+    "opensearch",
+    "postgres",
+    "redis-server",
+    "run.sh",
+    "valkey-server",
+];
 
 /// Way in which a database numbers its major versions.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -32,6 +48,18 @@ fn find_numbering(image: &str) -> Option<Numbering> {
 /// Returns whether `image` is a well-known database.
 pub(crate) fn is_database(image: &str) -> bool {
     find_numbering(image).is_some()
+}
+
+/// Returns whether a container starts the server of a well-known database, and not a tool of its image.
+pub(crate) fn runs_database_server(container: &ContainerSpec) -> bool {
+    // The images' own entrypoints run their arguments, and pass options to the server.
+    let is_replaced =
+        |words: &&Vec<String>| !words.is_empty() && words.iter().all(|word| !word.contains("entrypoint"));
+    let words = container.entrypoint.as_ref().filter(is_replaced).or(container.command.as_ref());
+    let is_server = |first: &String| {
+        first.starts_with('-') || first.rsplit('/').next().is_some_and(|name| SERVER_COMMANDS.contains(&name))
+    };
+    is_database(container.get_image_name()) && words.and_then(|words| words.first()).is_none_or(is_server)
 }
 
 /// Returns whether `image` is PostgreSQL, with or without an extension.

@@ -163,7 +163,7 @@ pub fn drop_failed_versions(problem: &mut Problem, state: &State, service: &Serv
             RiskKind::SecondWriter(_) => return false,
         };
         let (name, number) = (service.name.to_string(), version.to_string());
-        let arguments = ["rollout", "undo", name.as_str(), "--to", number.as_str(), "--yes"];
+        let arguments = ["rollout", "undo", name.as_str(), "--to", number.as_str(), "--accept-loss"];
         *remedy = Remedy { version, ..offer(RemedyKind::RollBack, &text, &arguments) };
         true
     });

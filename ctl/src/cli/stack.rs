@@ -313,13 +313,13 @@ Examples:
         /// Also return the stack's data to its restore point; later writes are set aside, not deleted
         #[arg(long)]
         with_data: bool,
-        /// Return even if the restore point lacks data that a later version may have migrated
-        #[arg(long, requires = "with_data")]
+        /// Return even if the earlier version may damage data, or leaves data behind; --yes does not
+        #[arg(long)]
         accept_loss: bool,
         /// Take no restore point before a service gets another image
         #[arg(long, conflicts_with = "with_data")]
         no_restore_point: bool,
-        /// Do not prompt for confirmation, even if the undo is a risk for the service's data
+        /// Do not prompt for confirmation
         #[arg(short, long)]
         yes: bool,
         /// Exit immediately instead of waiting until the rollback finishes

@@ -48,7 +48,8 @@ impl TryFrom<v1::Lifecycle> for Lifecycle {
     type Error = Invalid;
 
     fn try_from(message: v1::Lifecycle) -> Result<Self, Invalid> {
-        let v1::Lifecycle { restart, max_retries, request, summary } = message;
+        let v1::Lifecycle { restart, max_retries, request, summary, image_name } = message;
+        limits::check_text("lifecycle.image_name", &image_name)?;
         if request.len() + summary.len() > MAX_REQUEST_SIZE {
             let reason = format!("has more than {MAX_REQUEST_SIZE} bytes");
             return Err(Invalid::new("lifecycle.request", reason));
@@ -58,6 +59,7 @@ impl TryFrom<v1::Lifecycle> for Lifecycle {
             max_retries,
             request: request.to_vec().into(),
             summary: summary.to_vec().into(),
+            image_name,
         })
     }
 }
@@ -69,6 +71,7 @@ impl From<&Lifecycle> for v1::Lifecycle {
             max_retries: lifecycle.max_retries,
             request: lifecycle.request.bytes().to_vec().into(),
             summary: lifecycle.summary.bytes().to_vec().into(),
+            image_name: lifecycle.image_name.clone(),
         }
     }
 }

@@ -103,6 +103,7 @@ fn settings_of_a_container_are_converted_but_not_for_services() {
         max_retries: 5,
         request: b"{\"Image\":\"web:1\"}".to_vec().into(),
         summary: b"{}".to_vec().into(),
+        image_name: "web:1".to_owned(),
     };
     let template = create_template(lifecycle);
     let message = v1::TaskTemplate::from(&template);

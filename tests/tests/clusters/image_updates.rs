@@ -179,7 +179,7 @@ fn a_failed_update_of_a_database_names_its_point_or_its_backup_before_the_earlie
     publish(&cluster, "badder", "db:1.2-ls11");
     let undo = "rollout undo shop --with-data";
     wait_until("the point is named", 120, || cluster.read_status("shop"), |status| status.contains(undo));
-    cluster.run_line("rollout undo shop/db --yes");
+    cluster.run_line("rollout undo shop/db --accept-loss");
     assert_eq!(read_content(&cluster, "shop/db"), "one");
     // The command waits for the data, although no service changes any more.
     cluster.run_line(&format!("{undo} --yes"));

@@ -43,9 +43,9 @@ fn an_undo_shows_its_plan_and_guards_converted_data() {
     assert!(cluster.run_line("rollout undo shop/web").contains("rolled back already"));
     cluster.wait_for_exit("status shop", 0, &[]);
 
-    cluster.expect_refusal("rollout undo shop/db", "wharf rollout undo shop/db --yes");
+    cluster.expect_refusal("rollout undo shop/db --yes", "wharf rollout undo shop/db --accept-loss");
     cluster.wait_for_output("exec shop/db cat /etc/version", &["2\n"]);
-    let plan = cluster.run_line("rollout undo shop/db --yes");
+    let plan = cluster.run_line("rollout undo shop/db --accept-loss");
     assert!(plan.contains("converted"), "{plan}");
     cluster.wait_for_output("exec shop/db cat /etc/version", &["1\n"]);
 }

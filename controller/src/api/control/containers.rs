@@ -12,6 +12,7 @@ use tonic::{Code, Status};
 
 use super::{
     node_api::{find_container, own_name},
+    plan::propose_container,
     run_owner::assign_owner,
     stack_spec,
     stacks::parse_service_name,
@@ -129,7 +130,7 @@ async fn create_with_id(
         None => choose_node(state, name.clone(), spec.clone(), preferred_label).await?,
     };
     let command = Command::Run { name, spec, node: Some(node) };
-    let committed = call.propose(id, command).await?;
+    let committed = propose_container(call, id, command).await?;
     create_response(call, &call.published.state(), committed.reply)
 }
 

@@ -4,13 +4,14 @@ use tonic::Status;
 
 use crate::{
     access::{Call, audit::describe_command},
+    core::propose::Committed,
     features::{
         plans::{self, Change, NodeImages},
         volume_jobs::check_deliveries,
     },
     leader::dispatcher::require_sessions,
 };
-use wharf_cluster::{command::Command, state::State};
+use wharf_cluster::{command::Command, ids::RequestId, state::State};
 use wharf_proto::v1::{PlanStackRequest, PlanStackResponse, PlannedOmission};
 
 /// Returns what applying the requested spec would change, without changing anything.
@@ -37,6 +38,21 @@ pub(super) async fn check_losses(
     omission: Option<PlannedOmission>,
 ) -> Result<(), Status> {
     plans::check_losses(&call.to_requester(), &NodeImages::for_call(call), state, command, omission).await
+}
+
+/// Proposes the command that creates a container, unless that would damage data. Its consent is a label.
+pub(super) async fn propose_container(
+    call: &Call,
+    id: RequestId,
+    command: Command,
+) -> Result<Committed, Status> {
+    let state = call.published.state();
+    // A repeated request would meet the container of its first attempt.
+    if state.request_outcome(id).is_none() {
+        let checked = check_losses(call, &state, &command, /* omission */ None).await;
+        checked.map_err(|status| call.record_failure(describe_command(&state, &command), status))?;
+    }
+    call.propose_change(id, command).await
 }
 
 /// Fails if a volume would ignore a changed file of the project, because a container has written it too.

@@ -3,15 +3,19 @@
 
 use tonic::Status;
 
-use super::{plan::plan_change, returns, stacks::parse_service_name};
+use super::{
+    plan::{check_losses, plan_change},
+    returns,
+    stacks::parse_service_name,
+};
 use crate::{
     access::{
         Call, audit, refuse,
         views::convert_kept,
-        write_request::{Lookup, look_up, write},
+        write_request::{Lookup, look_up, write_change},
     },
     core::propose::{WriteError, parse_request_id},
-    features::plans::Change,
+    features::plans::{Change, needs_consent},
 };
 use wharf_cluster::{
     access::{Action, record_undo_author},
@@ -19,9 +23,8 @@ use wharf_cluster::{
     handlers::check_command,
     model::{AuditEntry, Progress, ReleaseOrigin, ServiceName},
     releases::{
-        DataRisk, RiskKind, check_service_undo, create_undo, find_undo_risk, list_kept_by_plan,
-        plan_acceptance, plan_service_undo, plan_stack_acceptance, plan_stack_undo,
-        points::check_no_automatic_return, shares_all_data_with_canary,
+        check_service_undo, create_undo, find_undo_risk, list_kept_by_plan, plan_acceptance,
+        plan_service_undo, plan_stack_acceptance, plan_stack_undo, points::check_no_automatic_return,
     },
     state::{Rejection, State},
 };
@@ -29,7 +32,6 @@ use wharf_proto::{
     remarks::NoteKind,
     v1::{PlanUndoRequest, PlannedNote, UndoPlan, UndoRolloutRequest, WriteResponse},
 };
-use wharf_units::CommandLine;
 
 /// Object that a request takes back.
 enum Subject<'a> {
@@ -106,10 +108,16 @@ pub(super) async fn undo_rollout(call: &Call, request: UndoRolloutRequest) -> Re
             if is_repeated { status } else { call.record_failure(subject.describe(state), status) }
         })
     })?;
-    match found {
-        Lookup::Found(command) => write(call, &request.request_id, command).await,
-        Lookup::AlreadyExecuted(response) => Ok(response),
+    let command = match found {
+        Lookup::Found(command) => command,
+        Lookup::AlreadyExecuted(response) => return Ok(response),
+    };
+    let state = call.published.state();
+    if !request.accepts_loss && state.request_outcome(parse_request_id(&request.request_id)?).is_none() {
+        let checked = check_losses(call, &state, &command, /* omission */ None).await;
+        checked.map_err(|status| call.record_failure(subject.describe(&state), status))?;
     }
+    write_change(call, &request.request_id, command).await
 }
 
 fn create_command(
@@ -144,38 +152,10 @@ fn create_command(
     };
     let mut command = planned.map_err(reject)?;
     if let Command::RollBack { rollback } = &mut command {
-        if !request.accepts_converted_data
-            && let Some(risk) = find_undo_risk(state, rollback)
-            && needs_consent(state, &risk)
-        {
-            return Err(refuse_risk(&risk, request.to));
-        }
         record_undo_author(state, call.rights(), rollback);
         returns::skip_point_if(request.skips_point, state, rollback);
     }
     Ok(command)
-}
-
-/// Returns false if the cluster itself would take a risk after a failure. A warning is enough then.
-fn needs_consent(state: &State, risk: &DataRisk) -> bool {
-    state.service_named(&risk.service).is_some_and(|service| !shares_all_data_with_canary(state, service))
-}
-
-/// Returns the error for a client that has shown no warning. Released clients cannot send a consent.
-fn refuse_risk(risk: &DataRisk, to: Option<u64>) -> Status {
-    let service = risk.service.to_string();
-    let advice = if let RiskKind::EarlierImage { earlier, .. } = &risk.kind {
-        let command = CommandLine::wharf(["update", &service, "--image", earlier, "--accept-loss"]);
-        format!("If it can read the data, or you have restored a backup: {command}")
-    } else {
-        let version = to.into_iter().flat_map(|to| ["--to".to_owned(), to.to_string()]);
-        let command = CommandLine::wharf(["rollout", "undo", &service]).args(version).arg("--yes");
-        format!("To return nevertheless, upgrade the client, and run: {command}")
-    };
-    reject(Rejection::Precondition(format!(
-        "service {service}: {}. Nothing was changed. {advice}",
-        risk.describe()
-    )))
 }
 
 /// Returns what an undo would change, without changing anything.
@@ -212,6 +192,7 @@ pub(super) async fn plan_undo(call: &Call, request: PlanUndoRequest) -> Result<U
             plan.notes.retain(|note| note.service != service || note.text != effect.text);
         }
         plan.notes.insert(0, PlannedNote::danger(NoteKind::Data, &risk.service, risk.describe()));
+        plan.has_unshown_loss = needs_consent(&state, risk);
     }
     if risk.is_some() || !rollback.kept.is_empty() {
         let to = if matches!(subject, Subject::Stack(_)) { Some(to) } else { None };
@@ -226,7 +207,6 @@ pub(super) async fn plan_undo(call: &Call, request: PlanUndoRequest) -> Result<U
         kept: convert_kept(&rollback.spec.name, &list_kept_by_plan(&state, &rollback)),
         release,
         others,
-        risks_converted_data: risk.is_some_and(|risk| needs_consent(&state, &risk)),
         is_rolled_back,
         data_return: None,
     })

@@ -13,12 +13,14 @@ use super::{
 use crate::{access::Requester, leader::offload::run_decision};
 use wharf_cluster::{
     access::{Action, Rights},
-    command::{Command, Impact},
+    command::{Command, Impact, Rollback},
     data_effects::{
-        DataEffect, DeclaredVolumes, EffectKind, apply_command, list_data_effects, list_images_to_read,
+        ACCEPT_LOSS_LABEL, DataEffect, DeclaredVolumes, EffectKind, apply_command, list_container_effects,
+        list_data_effects, list_images_to_read,
     },
     keywords::Keyword,
-    model::{DataId, find_volume_owner},
+    model::{DataId, RUN_STACK, find_volume_owner},
+    releases::{DataRisk, find_undo_risk, shares_all_data_with_canary},
     state::State,
 };
 use wharf_proto::{
@@ -64,8 +66,8 @@ pub(super) fn describe_deleted_volumes(
         .collect()
 }
 
-/// Fails if a command has a loss that its files do not show. `omission` is that of its request. Each change
-/// of specs passes this check, unless its user has accepted the loss.
+/// Fails if a command has a loss that its files do not show. `omission` is that of its request. Each command
+/// that can lose data passes this check, unless its user has accepted the loss.
 ///
 /// # Errors
 /// With the losses, and the way to accept them.
@@ -76,18 +78,55 @@ pub async fn check_losses(
     command: &Command,
     mut omission: Option<PlannedOmission>,
 ) -> Result<(), Status> {
-    let Impact::Specs(stacks) = command.find_impact() else { return Ok(()) };
     // The write refuses such a caller, who must not learn what the stack contains.
     if requester.check(state, command).is_err() {
         return Ok(());
     }
-    for stack in stacks {
-        let effects = find_effects(images, state, command, stack).await?;
-        let mut plan = PlanStackResponse::default();
-        add_to_plan(state, requester.rights, stack, effects, omission.take(), &mut plan);
-        check_plan(&plan)?;
+    match command.find_impact() {
+        Impact::Specs(stacks) => {
+            for stack in stacks {
+                let effects = find_effects(images, state, command, stack).await?;
+                let mut plan = PlanStackResponse::default();
+                add_to_plan(state, requester.rights, stack, effects, omission.take(), &mut plan);
+                check_plan(&plan)?;
+            }
+            Ok(())
+        }
+        Impact::Return(rollback) => check_return(state, rollback),
+        Impact::Container { name, spec, node } => {
+            check_container(state, requester.rights, list_container_effects(state, name, spec, node))
+        }
+        Impact::Starts(_) | Impact::None => Ok(()),
     }
-    Ok(())
+}
+
+/// Returns whether an undo has to be accepted with its risk. That is not so if the cluster itself would take
+/// the risk after a failure.
+#[must_use]
+pub fn needs_consent(state: &State, risk: &DataRisk) -> bool {
+    state.service_named(&risk.service).is_some_and(|service| !shares_all_data_with_canary(state, service))
+}
+
+fn check_return(state: &State, rollback: &Rollback) -> Result<(), Status> {
+    let Some(risk) = find_undo_risk(state, rollback).filter(|risk| needs_consent(state, risk)) else {
+        return Ok(());
+    };
+    let loss = format!("{}: {}", risk.service, risk.describe());
+    Err(refuse_loss(&loss, "give --accept-loss to Wharf's command rollout undo"))
+}
+
+fn check_container(state: &State, rights: &Rights, effects: Vec<DataEffect>) -> Result<(), Status> {
+    let mut plan = PlanStackResponse::default();
+    add_to_plan(state, rights, RUN_STACK, effects, /* omission */ None, &mut plan);
+    if !plan.has_unshown_loss {
+        return Ok(());
+    }
+    let consent = format!("give the container the label {ACCEPT_LOSS_LABEL}=true");
+    Err(refuse_loss(&describe_unshown_losses(&plan), &consent))
+}
+
+fn refuse_loss(loss: &str, consent: &str) -> Status {
+    Status::failed_precondition(format!("{loss}. Nothing was changed. To accept this loss, {consent}"))
 }
 
 /// Fails if a plan has a loss that its files do not show.
@@ -98,11 +137,10 @@ pub fn check_plan(plan: &PlanStackResponse) -> Result<(), Status> {
     if !plan.has_unshown_loss {
         return Ok(());
     }
-    Err(Status::failed_precondition(format!(
-        "{}. Nothing was changed. To accept this loss, give --accept-loss to the command apply, update or \
-         scale, and upgrade the client if it lacks that option",
-        describe_unshown_losses(plan)
-    )))
+    Err(refuse_loss(
+        &describe_unshown_losses(plan),
+        "give --accept-loss to the command apply, update or scale, and upgrade the client if it lacks that option",
+    ))
 }
 
 /// Returns the notes about scaling or the removal of a service, which have no plan. `state` is that before

@@ -1,17 +1,29 @@
 //! Decides for each command which checks of its effects it passes before it is proposed.
 
-use super::Command;
+use super::{Command, Rollback};
+use crate::{ids::NodeId, model::ServiceSpec};
 use std::collections::BTreeSet;
 
 /// What a command can do to the services of stacks without naming it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub enum Impact<'a> {
     /// It changes specs in these stacks, and may start their stopped services. A loss of data needs consent,
     /// and each start needs its permits.
     Specs(BTreeSet<&'a str>),
+    /// It returns to earlier specs, with the same checks.
+    Return(&'a Rollback),
+    /// It creates a container. Damage to the data of a database needs consent.
+    Container {
+        /// Name of the container.
+        name: &'a str,
+        /// Its settings.
+        spec: &'a ServiceSpec,
+        /// Its node, unless the scheduler chooses that.
+        node: Option<NodeId>,
+    },
     /// It may start stopped services of this stack, which need their permits.
     Starts(&'a str),
-    /// Neither.
+    /// None of these.
     None,
 }
 
@@ -22,7 +34,17 @@ impl<'a> Impact<'a> {
         match self {
             Impact::Specs(stacks) => stacks.iter().copied().collect(),
             Impact::Starts(stack) => vec![*stack],
-            Impact::None => Vec::new(),
+            Impact::Return(rollback) => vec![rollback.spec.name.as_str()],
+            Impact::Container { .. } | Impact::None => Vec::new(),
+        }
+    }
+
+    /// Returns whether the command has to pass the check of its losses.
+    #[must_use]
+    pub fn can_lose_data(&self) -> bool {
+        match self {
+            Impact::Specs(_) | Impact::Return(_) | Impact::Container { .. } => true,
+            Impact::Starts(_) | Impact::None => false,
         }
     }
 }
@@ -42,8 +64,9 @@ impl Command {
                 Impact::Starts(stack)
             }
             Command::RestartService { service } => Impact::Starts(&service.stack),
-            // The planner of an undo has compared its effects with what has run (`releases::data_risks`).
-            Command::RollBack { rollback } => Impact::Starts(&rollback.spec.name),
+            Command::RollBack { rollback } => Impact::Return(rollback),
+            Command::Run { name, spec, node } => Impact::Container { name, spec, node: *node },
+            // Only a stack without releases gets this undo, and nothing tells what has run there.
             Command::UndoRollout { service, .. } => Impact::Starts(&service.stack),
             // The leader's own steps. They continue a checked change, or check their effects before they are
             // proposed. A commit passes as `ApplyStack` before it is wrapped.
@@ -53,9 +76,8 @@ impl Command {
             | Command::JudgeCanary { .. }
             | Command::SetRollout { .. }
             | Command::AdvancePoint { .. } => Impact::None,
-            // They run a container, or go on with the stored spec of a service that is not stopped.
-            Command::Run { .. }
-            | Command::QueueRun { .. }
+            // They go on with the stored spec of a service that is not stopped.
+            Command::QueueRun { .. }
             | Command::StartExecution { .. }
             | Command::StartWaitingRuns { .. }
             | Command::PromoteRollout { .. } => Impact::None,

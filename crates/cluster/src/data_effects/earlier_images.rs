@@ -42,7 +42,7 @@ pub(super) fn is_earlier_image(comparison: &Comparison<'_>, used: &Use, replaced
 }
 
 /// Compares the versions in the tags of two images of one program.
-fn compare_versions(first: &str, second: &str) -> Option<Ordering> {
+pub(super) fn compare_versions(first: &str, second: &str) -> Option<Ordering> {
     if find_program(first) != find_program(second) {
         return None;
     }

@@ -2,6 +2,7 @@
 
 use super::{
     DataEffect, EffectKind,
+    containers::find_twin_container,
     earlier_images::is_earlier_image,
     uses::{Comparison, Use, count_most_tasks},
 };
@@ -89,6 +90,11 @@ pub(super) fn list_effects(comparison: &Comparison<'_>) -> Vec<DataEffect> {
                 let is_shown_by_file = !is_second_database(comparison, used, &other);
                 let effect = DataEffect::new(&used.service, &used.data, EffectKind::AnotherWriter { other });
                 effects.push(DataEffect { is_shown_by_file, ..effect });
+            }
+            let service = after.service_named(&used.service);
+            if let Some(other) = service.and_then(|service| find_twin_container(after, service, &used.data)) {
+                let effect = DataEffect::new(&used.service, &used.data, EffectKind::AnotherWriter { other });
+                effects.push(DataEffect { is_shown_by_file: false, ..effect });
             }
         }
     }

@@ -511,6 +511,12 @@ impl Level {
     pub const REPLACED_FILES: Level = Level::TENTH;
 }
 
+/// Features of level 10 for standalone containers.
+impl Level {
+    /// A container has the name by which its client has chosen the image, and so has the record of its data.
+    pub const CONTAINER_IMAGE_NAMES: Level = Level::TENTH;
+}
+
 /// Features of level 10 for host paths.
 impl Level {
     /// The default backups save a mounted directory that no container has written, or name it.

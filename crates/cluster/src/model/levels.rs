@@ -321,6 +321,11 @@ impl ServiceSpec {
         }
         self.template.container.joins_ingress &= level >= Level::ROUTES;
         self.rollback_hints.skips_point &= level >= Level::RESTORE_POINTS;
+        if level < Level::CONTAINER_IMAGE_NAMES
+            && let Some(lifecycle) = &mut self.template.container.lifecycle
+        {
+            lifecycle.image_name.clear();
+        }
         if level < Level::PINNED_IMAGES {
             self.rollback_hints.is_pinned = false;
         }
@@ -388,6 +393,9 @@ impl ContainerSpec {
             initial_files: _,
             disposable_paths,
         } = self;
+        if lifecycle.as_ref().is_some_and(|lifecycle| !lifecycle.image_name.is_empty()) {
+            return Level::CONTAINER_IMAGE_NAMES;
+        }
         if !disposable_paths.is_empty() {
             return Level::DISPOSABLE_PATHS;
         }

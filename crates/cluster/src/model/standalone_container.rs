@@ -1,7 +1,7 @@
 //! Standalone containers: settings and state of containers that are created through Docker's API. They exist
 //! until they are removed, and can be started several times. (Since feature level 4.)
 
-use super::{Blob, is_default, keywords::Keyword};
+use super::{Blob, ContainerSpec, is_default, keywords::Keyword};
 use crate::ids::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -22,6 +22,18 @@ pub struct Lifecycle {
     /// Part of these settings that lists of containers show (JSON).
     #[serde(skip_serializing_if = "is_default")]
     pub summary: Blob,
+    /// Name by which the client has chosen the image. The spec may have only the image's id. (Since feature
+    /// level 10.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub image_name: String,
+}
+
+impl ContainerSpec {
+    /// Returns the image with the repository and the tag by which its user knows it.
+    pub(crate) fn get_image_name(&self) -> &str {
+        let name = self.lifecycle.as_ref().map(|lifecycle| lifecycle.image_name.as_str());
+        name.filter(|name| !name.is_empty()).unwrap_or(&self.image)
+    }
 }
 
 /// Restart policy of a container, as in Docker. After a user has stopped the container, no policy restarts it

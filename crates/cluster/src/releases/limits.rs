@@ -112,7 +112,7 @@ fn explain(scope: Scope<'_>, risk: &DataRisk) -> (String, String) {
         }
         (RiskKind::EarlierImage { converter, .. }, None) if exists && !risk.displaces_other => format!(
             "{converter} has started on its data, and may have converted it; if the earlier image can read the data: \
-             wharf rollout undo {service} --yes"
+             wharf rollout undo {service} --accept-loss"
         ),
         (RiskKind::EarlierImage { converter, .. }, None) => format!(
             "{converter} has started on its data, and may have converted it; if the earlier image can read the data, \
@@ -128,7 +128,7 @@ fn explain(scope: Scope<'_>, risk: &DataRisk) -> (String, String) {
         ),
         (RiskKind::LeftData, None) => format!(
             "it has started on {data}, which its earlier version does not have; to leave what it has written there: \
-             wharf rollout undo {service} --yes"
+             wharf rollout undo {service} --accept-loss"
         ),
     };
     (reason, String::new())

@@ -1,18 +1,22 @@
 //! Standalone containers: they exist until they are removed, and their nodes start and stop them. For the
 //! cluster, each one is a service of the stack `run` with a single task.
 
-use crate::world::{
-    World,
-    spec::{host_port, job, modify, replicated, volume_mount},
+use crate::{
+    data_records::{VOLUME, create_service, write},
+    world::{
+        World,
+        spec::{host_port, job, modify, replicated, volume_mount},
+    },
 };
 use std::{net::Ipv4Addr, sync::Arc};
 use wharf_cluster::{
     command::{Command, TaskReport},
+    data_effects::{ACCEPT_LOSS_LABEL, DeclaredVolumes, list_container_effects, predict_data_effects},
     ids::{NodeId, ServiceId},
     model::{
-        Availability, ContainerPhase, ContainerState, EndpointMode, Exit, Lifecycle, NetworkDriver,
-        NetworkSpec, NetworkUse, Port, PortMode, Protocol, PublishedPort, Run, ServiceSpec, SharedNamespaces,
-        TaskState, VolumeSpec,
+        Availability, ContainerPhase, ContainerState, DataFinding, EndpointMode, Exit, Lifecycle,
+        NetworkDriver, NetworkSpec, NetworkUse, Port, PortMode, Protocol, PublishedPort, Run, ServiceSpec,
+        SharedNamespaces, StackSpec, TaskState, VolumeSpec,
     },
     scheduler::choose_container_node,
     state::{Outcome, Rejection, Reply},
@@ -426,4 +430,76 @@ fn a_network_can_be_removed_while_its_containers_are_stopped() {
     world.request(disconnect()).unwrap();
     assert!(matches!(world.request(disconnect()), Err(Rejection::NotFound(_))));
     world.recreate_replica();
+}
+
+/// Returns a container with the data of a database, as Docker's API creates it: the spec has only the id of its
+/// image.
+fn create_database(image: &str, command: &str) -> ServiceSpec {
+    create_container(|spec| {
+        let container = &mut spec.template.container;
+        container.mounts = create_service(image, VOLUME).template.container.mounts;
+        container.entrypoint = Some(vec!["docker-entrypoint.sh".to_owned()]);
+        container.command = Some(command.split(' ').map(str::to_owned).collect());
+        container.lifecycle = Some(Lifecycle { image_name: image.to_owned(), ..Lifecycle::default() });
+    })
+}
+
+fn list_harms(world: &World, spec: &ServiceSpec) -> Vec<&'static str> {
+    let effects = list_container_effects(&world.state, "new", spec, Some(world.node(0)));
+    effects.iter().map(|effect| effect.kind.to_keyword()).collect()
+}
+
+#[test]
+fn only_a_server_is_kept_from_the_data_of_a_running_database() {
+    let mut world = World::at_newest_level(1);
+    world.apply("shop", vec![("db", create_service("postgres:17.2", VOLUME))]).unwrap();
+    world.run_for(60_000);
+    write(&mut world, "shop/db");
+    for command in ["postgres", "-c fsync=off", "/usr/bin/postgres -D /data"] {
+        assert_eq!(list_harms(&world, &create_database("postgres:17.2", command)), ["another-writer"]);
+    }
+    let client = modify(create_database("postgres:17.2", "-h db"), |spec| {
+        spec.template.container.entrypoint = Some(vec!["psql".to_owned()]);
+    });
+    let accepted = modify(create_database("postgres:17.2", "postgres"), |spec| {
+        spec.template.container.labels.insert(ACCEPT_LOSS_LABEL.to_owned(), "true".to_owned());
+    });
+    for spec in
+        [create_database("postgres:16", "pg_dumpall"), create_database("busybox", "-x"), client, accepted]
+    {
+        assert!(list_harms(&world, &spec).is_empty(), "{spec:?}");
+    }
+}
+
+#[test]
+fn a_database_in_a_container_gets_no_twin_and_no_earlier_image() {
+    let mut world = World::at_newest_level(1);
+    let of_compose = |image: &str, number: &str| {
+        let labels =
+            [("project", "shop"), ("service", "db"), ("container-number", number), ("oneoff", "False")];
+        let labels = labels.map(|(key, value)| (format!("com.docker.compose.{key}"), value.to_owned()));
+        modify(create_database(image, "postgres"), |spec| {
+            spec.template.container.labels = labels.clone().into()
+        })
+    };
+    let node = world.node(0);
+    let id = create(&mut world, "db", of_compose("postgres:17.2", "1"), node);
+    let data = [("/data".to_owned(), DataFinding::Written)].into();
+    let reports = vec![TaskReport { data, ..report(&world, id, ContainerPhase::Running, None) }];
+    world.propose(Command::ReportTasks { reports }).unwrap();
+
+    assert_eq!(list_harms(&world, &of_compose("postgres:17.2", "2")), ["another-writer"]);
+    assert!(list_harms(&world, &of_compose("postgres:17.4", "1")).is_empty(), "Compose recreates it");
+    assert_eq!(list_harms(&world, &of_compose("postgres:17.1", "1")), ["another-image"]);
+    let services = [("db".to_owned(), create_service("postgres:17.2", VOLUME))].into();
+    let spec = StackSpec { name: "shop".to_owned(), services, ..StackSpec::default() };
+    let command = Command::ApplyStack { spec, expected_version: None };
+    let needs_consent = |world: &World| {
+        let effects = predict_data_effects(&world.state, &command, "shop", &DeclaredVolumes::new()).unwrap();
+        effects.iter().any(|effect| !effect.is_shown_by_file)
+    };
+    assert!(needs_consent(&world));
+
+    set_phase(&mut world, id, ContainerPhase::Exited, Some(0));
+    assert!(list_harms(&world, &of_compose("postgres:17.2", "2")).is_empty() && !needs_consent(&world));
 }

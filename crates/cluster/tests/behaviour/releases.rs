@@ -110,7 +110,10 @@ fn a_failed_release_ends_in_the_same_state_by_every_way_in() {
         assert_eq!(list_outcomes(&world), [Good, if way == 2 { Undone } else { RolledBack }, Good]);
         assert!(releases[1].reason.starts_with("service web: "), "{releases:#?}");
         assert_eq!(Vec::from_iter(releases[2].kept.keys()), ["db"]);
-        assert!(releases[2].kept["db"].ends_with("wharf rollout undo shop/db --yes"), "{releases:#?}");
+        assert!(
+            releases[2].kept["db"].ends_with("wharf rollout undo shop/db --accept-loss"),
+            "{releases:#?}"
+        );
     }
 }
 

@@ -3,7 +3,10 @@
 use maud::html;
 use tonic::Code;
 use wharf_client::{request_id, rollout::list_releases};
-use wharf_proto::v1::{PlanUndoRequest, UndoRolloutRequest};
+use wharf_proto::{
+    remarks::list_remarks,
+    v1::{PlanUndoRequest, UndoRolloutRequest},
+};
 
 use super::{Reply, parse_number};
 use crate::{
@@ -51,8 +54,8 @@ pub(super) async fn undo(visitor: &Visitor, form: &Fields) -> Result<Reply> {
     Ok(Reply::Show(html! { (render_notice(Ok(&text))) div id={ "undo-" (release) } {} }))
 }
 
-/// Returns a service to a version, and shows the warnings of its plan. If that risks data, it only shows the
-/// plan, whose button sends the form again with the version of the stack in `accepted`.
+/// Returns a service to a version. If its plan has a loss or a warning, it only shows the plan,
+/// whose button sends the form again with the version of the stack in `accepted`.
 pub(super) async fn roll_back(visitor: &Visitor, form: &Fields) -> Result<Reply> {
     let service = form.get("name");
     let version: u64 = parse_number(form, "version")?;
@@ -62,7 +65,8 @@ pub(super) async fn roll_back(visitor: &Visitor, form: &Fields) -> Result<Reply>
     // A cluster without releases has no plan. The undo itself reports any other error.
     let undo = visitor.api().plan_undo(request).await.map(tonic::Response::into_inner).unwrap_or_default();
     let plan = undo.plan.unwrap_or_default();
-    if undo.risks_converted_data && accepted.is_none() {
+    let is_risky = plan.has_unshown_loss || list_remarks(&plan).iter().any(|remark| remark.kind.is_harmful());
+    if is_risky && accepted.is_none() {
         return Ok(Reply::Show(render_risky_undo(service, version, &plan)));
     }
     let request = UndoRolloutRequest {
@@ -70,12 +74,9 @@ pub(super) async fn roll_back(visitor: &Visitor, form: &Fields) -> Result<Reply>
         service: service.to_owned(),
         to: Some(version),
         expected_version: accepted,
-        accepts_converted_data: accepted.is_some(),
+        accepts_loss: accepted.is_some(),
         ..UndoRolloutRequest::default()
     };
     visitor.api().undo_rollout(request).await?;
-    let warnings = plan.notes.iter().filter(|note| note.is_warning && accepted.is_none());
-    let mut sentences = vec![format!("Returning {service} to version {version}.")];
-    sentences.extend(warnings.map(|note| format!("Warning for {}: {}.", note.service, note.text)));
-    Ok(Reply::done(&sentences.join(" ")))
+    Ok(Reply::done(&format!("Returning {service} to version {version}.")))
 }

@@ -374,12 +374,12 @@ pub(crate) fn render_refusal(
     }
 }
 
-/// Renders the plan for a service's return that risks its data, in the place of a notice. Its button names
+/// Renders the plan for a service's return that has warnings, in the place of a notice. Its button names
 /// the stack's version, so it applies no other plan.
 pub(crate) fn render_risky_undo(service: &str, version: u64, plan: &PlanStackResponse) -> Markup {
     let (number, accepted) = (version.to_string(), plan.version.to_string());
     let fields = [("name", service), ("version", number.as_str()), ("accepted", accepted.as_str())];
-    let question = format!("Return {service} to version {version}, although that is a risk for its data?");
+    let question = format!("Return {service} to version {version} despite the warnings?");
     html! {
         div #notice role="status" {
             div .card {

@@ -121,6 +121,7 @@ pub(super) fn convert_request(
         lifecycle: Some(v1::Lifecycle {
             request: definition.encode()?.into(),
             summary: summary.into(),
+            image_name: config.image.clone(),
             ..convert_restart_policy(host)?
         }),
         ..v1::ContainerSpec::default()

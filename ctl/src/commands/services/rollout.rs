@@ -74,11 +74,12 @@ pub(crate) async fn run(client: &Client, command: RolloutCommand, wait_timeout: 
             let options = UndoOptions {
                 to,
                 yes,
+                accepts_loss: accept_loss,
                 skips_point: no_restore_point,
                 disclosure: Disclosure::from_request(show_values),
             };
             let (scope, before) = if with_data {
-                releases::returns::return_with_data(client, &name, options, accept_loss).await?
+                releases::returns::return_with_data(client, &name, options).await?
             } else if let Some(stack) = names::find_stack(client, &name).await? {
                 undo::undo_stack(client, stack, options).await?
             } else {

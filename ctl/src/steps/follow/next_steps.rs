@@ -62,7 +62,7 @@ pub fn describe_next_steps(
                 let command = advise_wharf(["rollout", "undo", stack, "--with-data"]);
                 format!("to return to the previous version with its data: {command}")
             } else if may_have_converted_data(service) {
-                let command = advise_wharf(["rollout", "undo", name, "--yes"]);
+                let command = advise_wharf(["rollout", "undo", name, "--accept-loss"]);
                 format!("to return to the previous version, if its image can read the data: {command}")
             } else {
                 format!("to return to the previous version: {}", advise_wharf(["rollout", "undo", name]))

@@ -81,23 +81,23 @@ pub async fn undo(
     };
     let planned = client.call(|mut api| async move { api.plan_undo(request.clone()).await }).await;
     // A cluster without releases has no plan for a service.
-    let undo = if service.is_empty() { planned? } else { planned.unwrap_or_default() };
+    let mut undo = if service.is_empty() { planned? } else { planned.unwrap_or_default() };
     if service.is_empty() {
         *output += &format!("Returning to release {}, which takes back: {:?}\n", undo.to, undo.undoes);
     }
+    // Like `wharf rollout undo --yes`, and with `--accept-loss` if the plan needs it.
+    let accepts_loss = undo.plan.as_mut().is_some_and(|plan| std::mem::take(&mut plan.has_unshown_loss));
     if let Some(plan) = &undo.plan {
         *output += &format_plan(&PlainStyle, name.split('/').next().unwrap_or(name), plan);
     }
     output.extend(undo.kept.iter().map(|kept| describe_kept(kept) + "\n"));
-    // Like `wharf rollout undo --yes`.
-    let accepts_converted_data = undo.risks_converted_data;
     let request = UndoRolloutRequest {
         request_id: request_id(),
         stack,
         service,
         to,
         with_data,
-        accepts_converted_data,
+        accepts_loss,
         ..Default::default()
     };
     client.write(request, |mut api, request| async move { api.undo_rollout(request).await }).await?;

@@ -94,7 +94,7 @@ impl Project {
     }
 
     pub fn format_tag(&self) -> String {
-        format!("postgres:{}", self.version)
+        format!("postgres:17.{}", self.version)
     }
 
     /// Returns the path at which the database's present image writes.

@@ -6,12 +6,12 @@ use wharf_tests::Cluster;
 /// Has a directory for each image and each stack.
 pub const DIRECTORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/applications");
 
-/// Builds an image with the tags 1 and 2. Only the second has the file `/etc/updated`.
+/// Builds an image with the tags 1.0.1 and 1.0.2. Only the second has the file `/etc/updated`.
 pub fn build_versions(cluster: &Cluster, image: &str) {
     let archive = format!("{}/../target/applications/{image}.tar", env!("CARGO_MANIFEST_DIR"));
     assert!(Path::new(&archive).exists(), "deploy/test all creates {archive}");
     let [programs, first, second] =
-        ["programs", "1", "2"].map(|tag| format!("{}/{image}:{tag}", cluster.registry_address()));
+        ["programs", "1.0.1", "1.0.2"].map(|tag| format!("{}/{image}:{tag}", cluster.registry_address()));
     cluster.run_ok(&["image", "load", &archive, &programs]);
     let argument = format!("PROGRAMS={programs}");
     cluster.run_ok(&["build", "-t", &first, "--build-arg", &argument, &format!("{DIRECTORY}/{image}")]);
@@ -23,7 +23,7 @@ pub fn build_versions(cluster: &Cluster, image: &str) {
 /// Builds a version that runs a script after its entrypoint, and then fails. Returns the image.
 pub fn build_failing_version(cluster: &Cluster, image: &str, script: &str) -> String {
     let [second, failing] =
-        ["2", "failing"].map(|tag| format!("{}/{image}:{tag}", cluster.registry_address()));
+        ["1.0.2", "failing"].map(|tag| format!("{}/{image}:{tag}", cluster.registry_address()));
     let script = format!("{script}echo the migration has failed; exit 1");
     let entrypoint = serde_json::json!(["entrypoint.sh", "sh", "-c", script]);
     let dockerfile = format!("FROM {second}\nENTRYPOINT {entrypoint}\n");

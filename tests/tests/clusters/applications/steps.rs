@@ -46,7 +46,7 @@ pub fn check_all_steps<A: Application>() {
 fn apply<A: Application>(cluster: &Cluster, version: &str) {
     let file = format!("{}/{}/compose.yaml", images::DIRECTORY, A::STACK);
     let mut apply = cluster.client_command(&["apply", "--yes", "-f", &file]);
-    apply.env("REGISTRY", cluster.registry_address()).env("VERSION", version);
+    apply.env("REGISTRY", cluster.registry_address()).env("VERSION", format!("1.0.{version}"));
     run_client(&mut apply).unwrap_or_else(|error| panic!("{error}"));
 }
 

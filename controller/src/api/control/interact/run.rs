@@ -9,7 +9,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
 use super::{
-    super::{run_owner::assign_owner, stack_spec},
+    super::{plan::propose_container, run_owner::assign_owner, stack_spec},
     QUEUE_CAPACITY, ResponseStream, abandoned, one_off,
     relay::{self, Attachment, Relay, RelayEnd},
     target::InteractionTarget,
@@ -70,7 +70,7 @@ pub(super) async fn run(
         choose_node(core.published.state(), name.clone(), spec.clone()).await
     };
     let command = Command::Run { name: name.clone(), spec, node };
-    call.propose(request_id, command).await?;
+    propose_container(call, request_id, command).await?;
     let service = ServiceName::new(RUN_STACK, &name);
     let state = core.published.state();
     let created = state.service_named(&service);

@@ -173,7 +173,7 @@ impl Reporter<'_> {
                 .list_mounts_within(&mount.target)
                 .map(|inner| inner.target.clone())
                 .collect(),
-            image: container.image.as_str().into(),
+            image: container.get_image_name().into(),
             task: self.task.id,
         };
         let is_written = matches!(finding, Some(DataFinding::Written | DataFinding::StartedEmpty));

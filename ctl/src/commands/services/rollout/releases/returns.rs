@@ -22,8 +22,7 @@ use wharf_proto::v1::{DataReturn, PlanUndoRequest, UndoRolloutRequest};
 pub(crate) async fn return_with_data(
     client: &Client,
     name: &str,
-    UndoOptions { to, yes, disclosure, .. }: UndoOptions,
-    accepts_loss: bool,
+    UndoOptions { to, yes, accepts_loss, disclosure, .. }: UndoOptions,
 ) -> Result<(Scope, StateBeforeChange)> {
     // The option is only for stacks, so a service with the name of its stack is never meant.
     let (stack, service) = name.split_once('/').unwrap_or((name, ""));

@@ -33,6 +33,7 @@ pub(crate) struct UndoOptions {
     /// Release of the stack, or version of the service.
     pub(crate) to: Option<u64>,
     pub(crate) yes: bool,
+    pub(crate) accepts_loss: bool,
     /// True if an undo that changes an image takes no restore point.
     pub(crate) skips_point: bool,
     pub(crate) disclosure: Disclosure,
@@ -96,7 +97,7 @@ pub(crate) async fn add_way_back(
 pub(crate) async fn undo_stack(
     client: &Client,
     stack: String,
-    UndoOptions { to, yes, skips_point, disclosure }: UndoOptions,
+    UndoOptions { to, yes, skips_point, disclosure, .. }: UndoOptions,
 ) -> Result<(Scope, StateBeforeChange)> {
     let releases = require_releases(client, &stack, Disclosure::Harmless).await?;
     let request = PlanUndoRequest { stack: stack.clone(), to, skips_point, ..Default::default() };
@@ -137,20 +138,19 @@ pub(crate) async fn undo_service(
     client: &Client,
     name: &str,
     service: String,
-    UndoOptions { to, mut yes, skips_point, disclosure }: UndoOptions,
+    UndoOptions { to, yes, accepts_loss, skips_point, disclosure }: UndoOptions,
 ) -> Result<(Scope, StateBeforeChange)> {
     let stack = service.split_once('/').unwrap_or_default().0;
     let request = PlanUndoRequest { service: service.clone(), to, skips_point, ..Default::default() };
-    let undo = match plan_undo(client, request, disclosure).await {
+    let mut undo = match plan_undo(client, request, disclosure).await {
         Ok(undo) => undo,
         Err(_) if follow::list_releases(client, stack).await?.is_empty() => UndoPlan::default(),
         Err(failure) => return Err(failure),
     };
     if name == stack {
         eprintln!("to undo the whole stack: {}", advise_wharf(["rollout", "undo", &format!("{stack}/")]));
-        // The user may have meant the stack, whose undo never risks data.
-        yes &= !undo.risks_converted_data;
     }
+    let has_loss = undo.plan.as_mut().is_some_and(|plan| std::mem::take(&mut plan.has_unshown_loss));
     if undo.is_rolled_back {
         print_sentence(&format!("The last update of {service} has failed, and was rolled back already."))?;
     } else {
@@ -158,19 +158,19 @@ pub(crate) async fn undo_service(
         print_others(stack, &undo);
     }
     let asks = !yes && stdin().is_terminal() && undo.plan.is_some() && !undo.is_rolled_back;
-    if undo.risks_converted_data && !yes && !asks {
+    if has_loss && !accepts_loss {
         return Err(refuse_risk(&service, to));
     }
     confirm("Apply these changes?", !asks).await?;
     let before = follow::record_state(client, &[stack]).await?;
     // A consent is for this plan only. Otherwise, a script need not fail because of another change.
-    let is_bound_to_plan = asks || undo.risks_converted_data;
+    let is_bound_to_plan = asks || has_loss;
     let request = UndoRolloutRequest {
         service: service.clone(),
         to,
         expected_version: undo.plan.as_ref().filter(|_| is_bound_to_plan).map(|plan| plan.version),
         skips_point,
-        accepts_converted_data: undo.risks_converted_data,
+        accepts_loss,
         ..Default::default()
     };
     match request_undo(client, stack, request).await? {
@@ -181,10 +181,10 @@ pub(crate) async fn undo_service(
     Ok((Scope::Services(vec![service]), before))
 }
 
-/// Returns the error for an undo that risks data, if nobody can confirm it.
+/// Returns the error for an undo that risks data without consent.
 fn refuse_risk(service: &str, to: Option<u64>) -> Failure {
     let version = to.into_iter().flat_map(|to| ["--to".to_owned(), to.to_string()]);
-    let command = CommandLine::wharf(["rollout", "undo", service]).args(version).arg("--yes");
+    let command = CommandLine::wharf(["rollout", "undo", service]).args(version).arg("--accept-loss");
     Failure::failed(format!(
         "the earlier version of {service} may damage its data or leave it behind, so nothing was changed\n  if the \
          warning above does not apply, or you have restored a backup: {}",
