@@ -4,12 +4,13 @@
 //! * `server`: serves all ports, and puts the gate in front of the gRPC services
 //! * for clients: `control`, `certificates`, `gateway`, `engine` (Docker's API), `console`, `metrics`
 //! * for members of the cluster: `agent`, `registry`, `raft`
-//! * `identity`: joining and logging in
+//! * `identity`: joining and logging in; `compatibility`: refuses programs that are too old
 //! * `tunnel`: carries a connection through a gRPC call
 //! * `write_batches`: sends small responses together
 
 mod agent;
 mod certificates;
+mod compatibility;
 mod console;
 mod control;
 pub(crate) mod engine;

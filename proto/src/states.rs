@@ -212,6 +212,15 @@ impl v1::Node {
     }
 }
 
+impl v1::NodeDescription {
+    /// Returns whether the agent has feature level 9 or higher. Those of level 9 report no level, but are the
+    /// first that keep restore points.
+    #[must_use]
+    pub fn has_compatible_agent(&self) -> bool {
+        self.keeps_points
+    }
+}
+
 impl v1::VolumeHome {
     /// Returns the state of the node. It is also `None` if the node has left the cluster.
     #[must_use]

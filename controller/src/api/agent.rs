@@ -10,6 +10,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::compatibility::check_agent;
 use crate::{
     access::{
         command_owners::has_lost_access,
@@ -148,6 +149,7 @@ async fn run_session(
     let Some(agent_message::Message::Hello(hello)) = read_first_message(&mut inbound).await?.message else {
         return Err(Status::invalid_argument("the first message of a session must be hello"));
     };
+    check_agent(hello.level, hello.description.as_ref())?;
     tracing::debug!(%node, term = sessions.term(), "an agent's session started");
     let result = sessions.serve_session(node, connection, hello, inbound, outgoing.clone()).await;
     tracing::debug!(%node, "an agent's session ended");

@@ -1,7 +1,7 @@
 //! gRPC service for clients: `wharf`, and the endpoint of Docker's API. Requests by topic:
 //!
 //! * `get`, `watch`: objects of any kind, such as nodes, and their changes; `selection`: which ones a client
-//!   gets; `legacy_readers`: what older clients get instead
+//!   gets
 //! * `stacks`: changes of stacks and their services; `plan`: preview of a changed stack; `stack_spec`:
 //!   checks of a container's spec; `undo`: the return to an earlier release
 //! * `single_services`, `containers`, `restart`: one service, standalone container or task
@@ -30,7 +30,6 @@ mod drain_progress;
 mod get;
 mod interact;
 mod job_runs;
-mod legacy_readers;
 mod logs;
 mod members;
 mod networks;

@@ -10,6 +10,7 @@ use std::{
 
 use tonic::{Request, Response, Status};
 
+use super::compatibility::{check_agent, check_controller};
 use crate::{
     access::{
         audit::{self, AuditQueue},
@@ -130,6 +131,7 @@ impl IdentityService {
     /// Registers a node. All attempts of an agent have the same request id, so that each returns the same
     /// node.
     async fn admit_agent(&self, request: &JoinRequest, request_id: RequestId) -> Result<Member, Status> {
+        check_agent(request.level, request.description.as_ref())?;
         let mut description: NodeDescription = match &request.description {
             Some(description) => description.clone().try_into()?,
             None => NodeDescription::default(),
@@ -157,11 +159,11 @@ impl IdentityService {
                 request.advertise_address
             )));
         }
+        check_controller(request.level)?;
         let command = Command::AddController {
             name: request.name.clone(),
             address: request.advertise_address.clone(),
-            // Versions that have no feature levels yet send 0.
-            level: Level(u8::try_from(request.level.max(1)).unwrap_or(u8::MAX)),
+            level: Level(u8::try_from(request.level).unwrap_or(u8::MAX)),
         };
         let added = self.core.proposer.propose(Some(request_id), command).await;
         let id = match (added, self.find_unused_id(request)) {

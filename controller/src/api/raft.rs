@@ -4,8 +4,13 @@ use std::{sync::Arc, time::Instant};
 
 use tonic::{Request, Response, Status, Streaming};
 
+use super::compatibility::check_controller;
 use crate::{
-    access::gate::Caller, base::clock, core::Core, peers::transport::MAX_GRPC_MESSAGE_BYTES, raft::PeerError,
+    access::gate::Caller,
+    base::clock,
+    core::Core,
+    peers::transport::{MAX_GRPC_MESSAGE_BYTES, Peers},
+    raft::PeerError,
 };
 use wharf_cluster::ids::ControllerId;
 use wharf_proto::v1::{
@@ -37,12 +42,19 @@ impl RaftService {
         }
         Ok(id.0)
     }
+
+    /// Returns the id of the controller that opens a stream. Also rejects controllers that are too old.
+    fn admit_stream<T>(&self, request: &Request<T>) -> Result<u64, Status> {
+        let from = self.sender(request)?;
+        check_controller(Peers::read_level(request.metadata()).0.into())?;
+        Ok(from)
+    }
 }
 
 #[tonic::async_trait]
 impl RaftApi for RaftService {
     async fn exchange(&self, request: Request<Streaming<RaftMessages>>) -> Result<Response<RaftEnd>, Status> {
-        let from = self.sender(&request)?;
+        let from = self.admit_stream(&request)?;
         // The sender counts as connected until this guard is dropped.
         let _stream_guard = self.core.peers.register_stream(from, request.metadata());
         let mut stream = request.into_inner();
@@ -63,7 +75,7 @@ impl RaftApi for RaftService {
         &self,
         request: Request<Streaming<SnapshotChunk>>,
     ) -> Result<Response<RaftEnd>, Status> {
-        let from = self.sender(&request)?;
+        let from = self.admit_stream(&request)?;
         let mut stream = request.into_inner();
         while let Some(chunk) = stream.message().await? {
             self.core

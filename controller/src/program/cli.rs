@@ -88,7 +88,7 @@ pub struct Cli {
 
     /// Highest feature level to use; a lower one allows a downgrade to an older version
     #[arg(long, env = "WHARF_MAX_LEVEL", value_name = "LEVEL", default_value_t = Level::NEWEST.0,
-          value_parser = clap::value_parser!(u8).range(1..=i64::from(Level::NEWEST.0)))]
+          value_parser = parse_max_level)]
     max_level: u8,
 
     #[command(flatten)]
@@ -361,6 +361,16 @@ fn read_exporter() -> Option<std::sync::Arc<wharf_traces::Exporter>> {
     }
 }
 
+fn parse_max_level(text: &str) -> Result<u8, String> {
+    let (previous, newest) = (Level::PREVIOUS, Level::NEWEST);
+    text.parse::<u8>().ok().filter(|level| (previous.0..=newest.0).contains(level)).ok_or_else(|| {
+        format!(
+            "this version runs at feature levels {previous} to {newest}. Data of a lower level opens \
+             without this option, and then rises (docs/upgrading.md)"
+        )
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -395,6 +405,7 @@ mod tests {
             &["--yes"],
             &["--admin-context", "f"],
             &["--bootstrap", "--max-level", "0"],
+            &["--bootstrap", "--max-level", "8"],
             &["--bootstrap", "--max-level", "200"],
         ] {
             assert!(parse_settings(args).is_err(), "{args:?}");

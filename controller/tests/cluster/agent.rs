@@ -19,6 +19,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use crate::harness::{Cluster, list_nodes, wait_for};
+use wharf_cluster::level::Level;
 use wharf_identity::{CredentialsCell, Dialer, IdentityDirectory, JoinDetails, Role, connect, join};
 use wharf_proto::v1::{
     AgentMessage, AssignedTask, ControllerMessage, Ended, Generation, Heartbeat, Hello, LoadReport, LogEntry,
@@ -124,7 +125,7 @@ impl Agent {
             advertise_address: String::new(),
             names: Vec::new(),
             description: Some(describe_node(name)),
-            level: 0,
+            level: Level::NEWEST.0.into(),
         };
         let joined = join(&cluster.addresses(), &token, details, &identity_directory).await.unwrap();
         let agent = Self::with_identity(cluster, name, CredentialsCell::new(joined.credentials));
@@ -146,7 +147,12 @@ impl Agent {
         let dialer = Dialer::new(cluster.addresses(), cell.clone());
         let state = Arc::new(Mutex::new(AgentState::default()));
         let (behavior, behaviors) = watch::channel(Behavior::Normal);
-        let hello = Hello { description: Some(describe_node(name)), process, ..Hello::default() };
+        let hello = Hello {
+            description: Some(describe_node(name)),
+            process,
+            level: Level::NEWEST.0.into(),
+            ..Hello::default()
+        };
         let task = tokio::spawn(keep_session(hello, dialer, cell.clone(), state.clone(), behaviors));
         Agent { cell, state, behavior, task }
     }

@@ -293,7 +293,7 @@ pub fn new_request_id() -> bytes::Bytes {
 }
 
 pub fn request_kind(kind: Kind) -> GetRequest {
-    GetRequest { kind: kind.into(), ..GetRequest::default() }
+    GetRequest { kind: kind.into(), level: Level::NEWEST.0.into(), ..GetRequest::default() }
 }
 
 pub async fn get(client: &mut Client, request: GetRequest) -> Result<Vec<Object>, Status> {
@@ -312,7 +312,8 @@ pub async fn list_controllers(client: &mut Client) -> Result<Vec<v1::Controller>
 }
 
 pub async fn list_tasks(client: &mut Client, request: GetRequest) -> Result<Vec<v1::Task>, Status> {
-    let objects = get(client, GetRequest { kind: Kind::Task.into(), ..request }).await?;
+    let objects =
+        get(client, GetRequest { kind: Kind::Task.into(), level: Level::NEWEST.0.into(), ..request }).await?;
     Ok(objects
         .into_iter()
         .map(|object| match object.object {

@@ -192,7 +192,7 @@ async fn a_name_is_no_shell_text(cluster: &Cluster) {
             advertise_address: String::new(),
             names: Vec::new(),
             description: Some(describe_node(name)),
-            level: 0,
+            level: wharf_cluster::level::Level::NEWEST.0.into(),
         };
         let refusal = join(&cluster.addresses(), &token, details, &directory).await.err();
         assert!(format!("{refusal:?}").contains("the name of a node"), "{name}: {refusal:?}");

@@ -157,7 +157,7 @@ async fn a_lying_replica_gets_no_role_and_nothing_after_its_revocation() {
         };
         admin.clone().set_registry(set).await.ok()?;
         honest.clone().report_replica(report(primary.clone())).await.ok()?;
-        let request = v1::GetRequest { kind: v1::Kind::Registry.into(), ..v1::GetRequest::default() };
+        let request = crate::harness::request_kind(v1::Kind::Registry);
         let listed = admin.clone().get(request).await.ok()?;
         format!("{listed:?}").contains("honest").then_some(())
     })

@@ -278,58 +278,6 @@ async fn a_release_has_the_differences_of_its_volumes_without_passwords() {
     }
 }
 
-/// Applies the stack `shop` once for each password. No node runs its task, so no release gets a verdict.
-async fn apply_passwords(cluster: &Cluster, passwords: [&str; 3]) {
-    cluster.wait_for_newest_level().await;
-    let mut client = cluster.client(0).await;
-    for password in passwords {
-        let mut stack = create_web_stack(1);
-        let templates = stack.services.values_mut().filter_map(|service| service.template.as_mut());
-        for container in templates.filter_map(|template| template.container.as_mut()) {
-            container.environment.insert("PASSWORD".to_owned(), password.to_owned());
-        }
-        apply(&mut client, stack).await.expect("the stack is valid");
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_older_client_gets_no_password_in_the_history_of_a_service() {
-    let cluster = Cluster::start(1).await;
-    apply_passwords(&cluster, ["first", "second", "third"]).await;
-    let mut client = cluster.client(0).await;
-    for (level, last) in [(0, "(hidden "), (9, "third")] {
-        let names = vec!["shop/web".to_owned()];
-        let request = GetRequest { names, level, ..crate::harness::request_kind(v1::Kind::Service) };
-        let objects = client.get(request).await.unwrap().into_inner().objects;
-        let Some(v1::object::Object::Service(service)) = &objects[0].object else { panic!("{objects:?}") };
-        let read = |template: Option<&v1::TaskTemplate>| {
-            template.unwrap().container.as_ref().unwrap().environment["PASSWORD"].clone()
-        };
-        let mut history = service.history.iter().rev().map(|version| read(version.template.as_ref()));
-        let (newest, previous) = (history.next().unwrap(), history.next().unwrap());
-        assert!(newest.starts_with(last) && newest != previous, "{previous} -> {newest}");
-        assert_eq!(previous.starts_with("(hidden "), level == 0);
-        assert_eq!(read(service.spec.as_ref().unwrap().template.as_ref()), "third");
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_older_client_that_waits_learns_that_its_release_was_replaced() {
-    let cluster = Cluster::start(1).await;
-    apply_passwords(&cluster, ["first", "second", "third"]).await;
-    let mut client = cluster.client(0).await;
-    for (level, outcome) in [(0, "undone"), (9, "superseded")] {
-        let request =
-            GetRequest { all: true, brief: true, level, ..crate::harness::request_kind(v1::Kind::Stack) };
-        let mut stream = client.watch(request).await.unwrap().into_inner();
-        let found = stream.message().await.unwrap().unwrap().object.unwrap();
-        let Some(v1::object::Object::Stack(stack)) = found.object else { panic!("it is no stack") };
-        let [.., replaced, last] = &stack.releases[..] else { panic!("{stack:?}") };
-        assert_eq!((replaced.outcome.as_str(), last.outcome.as_str()), (outcome, "open"));
-        assert_eq!(replaced.reason.contains("has replaced shop/web"), level == 0, "{replaced:?}");
-    }
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn scaling_by_the_whole_spec_and_the_removal_of_a_service_name_their_effects_on_data() {
     let cluster = Cluster::start(1).await;

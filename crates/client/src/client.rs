@@ -12,6 +12,10 @@ use wharf_proto::v1::{GetRequest, Object, control_api_client::ControlApiClient};
 /// Largest accepted message. Lists of many tasks are long.
 pub const MAX_MESSAGE_BYTES: usize = 256 << 20;
 
+/// Value for `GetRequest::level`, without which controllers take the caller for a client that is too old.
+/// [`Client`] sets it; only callers of the generated [`Api`] need it.
+pub const CLIENT_LEVEL: u32 = Level::NEWEST.0 as u32;
+
 pub use wharf_proto::Transport;
 
 /// Generated client of the control API.
@@ -22,9 +26,9 @@ pub fn create_api(transport: Transport) -> Api {
     ControlApiClient::new(transport).max_decoding_message_size(MAX_MESSAGE_BYTES)
 }
 
-/// Adds the client's feature level to a request, so that the controller does not adapt its answer.
+/// Adds the client's feature level to a request.
 pub(crate) fn add_level(request: GetRequest) -> GetRequest {
-    GetRequest { level: Level::NEWEST.0.into(), ..request }
+    GetRequest { level: CLIENT_LEVEL, ..request }
 }
 
 /// Returns a new request id, for one write and all its retries.

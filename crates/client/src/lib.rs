@@ -29,8 +29,7 @@ mod controllers;
 pub mod decryption;
 mod error;
 pub mod images;
-mod legacy_levels;
-mod legacy_plans;
+mod levels;
 pub mod objects;
 pub mod outdated;
 pub mod plan;
@@ -47,7 +46,7 @@ pub mod step_images;
 pub mod stops;
 pub mod watch;
 
-pub use client::{Api, Client, MAX_MESSAGE_BYTES, Transport, create_api, request_id};
+pub use client::{Api, CLIENT_LEVEL, Client, MAX_MESSAGE_BYTES, Transport, create_api, request_id};
 pub use controllers::{Controllers, Hooks, retry_delays};
 pub use error::{Error, ErrorKind, Result, is_transient};
 pub use session::{Frames, SEND_QUEUE, Session};

@@ -1,9 +1,8 @@
 //! Asks the cluster for the plan of a change. The client sends what the user has asked for. The controller
 //! decides which images and policies the services keep, and adds all notes.
 
-use crate::{Client, Result, project::add_data_digests};
+use crate::{Client, Result, levels::refuse_old_controllers, project::add_data_digests};
 use std::collections::BTreeSet;
-use wharf_cluster::diff::Disclosure;
 use wharf_compose::Project;
 use wharf_proto::v1::{PlanIntent, PlanStackRequest, PlanStackResponse, StackSpec};
 
@@ -49,10 +48,7 @@ impl Client {
             add_data_digests(&mut spec, &plan.undigested_sources).await?;
             plan = self.request_stack_plan(&spec, intent, show_values).await?;
         }
-        let Some(amendments) = &plan.amendments else {
-            return self.amend_for_old_controller(PlannedStack { spec, plan }, intent, show_values).await;
-        };
-        amendments.amend(&mut spec);
+        plan.amendments.as_ref().ok_or_else(refuse_old_controllers)?.amend(&mut spec);
         Ok(PlannedStack { spec, plan })
     }
 
@@ -66,7 +62,7 @@ impl Client {
             .await
     }
 
-    pub(crate) async fn request_stack_plan(
+    async fn request_stack_plan(
         &self,
         spec: &StackSpec,
         intent: &PlanIntent,
@@ -83,9 +79,6 @@ impl Client {
     }
 
     async fn request_plan(&self, request: &PlanStackRequest) -> Result<PlanStackResponse> {
-        let mut plan = self.call(|mut api| async move { api.plan_stack(request.clone()).await }).await?;
-        // A controller of feature level 8 sends all values.
-        plan.disclose(if request.show_values { Disclosure::All } else { Disclosure::Harmless });
-        Ok(plan)
+        self.call(|mut api| async move { api.plan_stack(request.clone()).await }).await
     }
 }

@@ -43,6 +43,15 @@ impl Level {
     pub const TENTH: Level = Level(10);
     /// Highest level that this version supports.
     pub const NEWEST: Level = Level::TENTH;
+    /// Level of the previous release, whose programs work beside this version. Older programs are refused, but
+    /// their data still opens.
+    pub const PREVIOUS: Level = Level::NINTH;
+
+    /// Returns whether this version works with a program that reports `level` as its highest one.
+    #[must_use]
+    pub fn is_compatible(level: u32) -> bool {
+        level >= u32::from(Level::PREVIOUS.0)
+    }
 
     /// Returns whether this is the first level, which is not serialized because older versions do not know
     /// the field.

@@ -45,7 +45,6 @@ pub use reach::needs_ingress;
 pub use shadows::describe_shadow;
 pub(crate) use updates::warn_about_update;
 pub use versions::list_route_ports;
-pub use wharf_routes::labels::has_route_options;
 
 use crate::{
     command::Command,

@@ -34,7 +34,7 @@ pub struct JoinDetails {
     pub names: Vec<String>,
     /// Description of an agent's node.
     pub description: Option<NodeDescription>,
-    /// Feature level that a controller supports; 0 for other roles.
+    /// Feature level that a controller or an agent supports; 0 for other roles.
     pub level: u32,
 }
 

@@ -9,8 +9,6 @@ roles=(controller agent registry)
 upgrade_mark=$data/upgrade
 # Exists from the end of a cluster until its last machine has no programs. It has the id of the cluster.
 ending_mark=$data/ending
-# Exists if the package that was tried last has an agent that knows no former copies of volumes.
-old_agent_mark=/run/wharf-old-agent
 machine_lock=/run/wharf-machine.lock
 level_hold=/etc/systemd/system/wharf-controller.service.d/upgrade.conf
 
@@ -197,18 +195,6 @@ lock_cluster() {
     read -r _ || true
 }
 
-# check_former_copies DIRECTORY: fails if a former copy of a volume is still a link into the store of its standby, where the agents
-# from before feature level 8 delete it.
-check_former_copies() {
-    local link volume
-    for link in "$1"/*/snapshots/*/_data; do
-        [ -L "$link" ] || continue
-        volume=${link#"$1"/} link=${link%/_data}
-        volume=${volume%%/*}
-        die "the older agent would delete the former copy ${link##*/} of volume $volume. The present agent saves it within ten minutes, if the disk has twice its size free; try again then. To delete it instead: wharf volume rm $volume --node NODE --snapshot ${link##*/}"
-    done
-}
-
 # try_package NAME LEVEL: checks that the programs of a stored package run on this machine, and know the feature level.
 try_package() {
     local trial=$downloads/trial
@@ -223,11 +209,8 @@ try_package() {
     local status=0 program
     program=$(find "$trial" -name wharf-controller)
     { "$program" --max-level "$2" --version && "${program%controller}agent" --version; } >/dev/null || status=$?
-    rm -f "$old_agent_mark"
-    "$program" --max-level 8 --version >/dev/null 2>&1 || : >"$old_agent_mark"
     rm -rf "$trial"
     [ "$status" = 0 ] || die "the programs of $1 do not run here at feature level $2; see the cause above, and use the packages of another version"
-    [ ! -e "$old_agent_mark" ] || check_former_copies "$data/agent/volumes"
 }
 
 # upgrade_programs NAME VERSION LEVEL: installs a stored package, and restarts the controller and the agent. The controller keeps the
@@ -236,8 +219,6 @@ upgrade_programs() {
     local role previous
     lock_machine
     previous=$(find_version)
-    # The restarts of other machines may have caused a failover since try_package.
-    [ "$previous" = "$2" ] || [ ! -e "$old_agent_mark" ] || check_former_copies "$data/agent/volumes"
     [ -s "$upgrade_mark" ] || echo "${previous:-unknown}" >"$upgrade_mark"
     if has_joined controller; then
         mkdir -p "${level_hold%/*}"

@@ -327,32 +327,6 @@ mod tests {
     }
 
     #[test]
-    fn only_a_former_copy_in_a_store_keeps_an_older_agent_away() {
-        let volumes = tempfile::tempdir().unwrap();
-        let check = || {
-            let script = create_script(&["check_former_copies", volumes.path().to_str().unwrap()]);
-            let mut bash = std::process::Command::new("bash");
-            let mut child = bash.arg("-s").stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-            std::io::Write::write_all(&mut child.stdin.take().unwrap(), script.as_bytes()).unwrap();
-            child.wait_with_output().unwrap()
-        };
-        assert!(check().status.success());
-        let snapshots = volumes.path().join("shop_db/snapshots");
-        for directory in ["before-failover-3/_data", "before-failover-57"] {
-            std::fs::create_dir_all(snapshots.join(directory)).unwrap();
-        }
-        assert!(check().status.success());
-        std::os::unix::fs::symlink("../../../.standby/kept", snapshots.join("before-failover-57/_data"))
-            .unwrap();
-        let refusal = check();
-        let text = String::from_utf8_lossy(&refusal.stderr);
-        assert!(
-            !refusal.status.success() && text.contains("shop_db --node NODE --snapshot before-failover-57"),
-            "{text}"
-        );
-    }
-
-    #[test]
     fn a_function_gets_its_arguments_as_text_and_the_rest_of_the_input() {
         let call = |words: &[&str], rest: &str| {
             let mut bash = std::process::Command::new("bash");

@@ -1,6 +1,6 @@
 //! `wharf upgrade`: installs a version on all machines of a cluster through SSH, one after the other.
 //!
-//! 1. Prepare: find all machines, take a lock against other upgrades, and plan the work of each machine.
+//! 1. Prepare: check the versions, find all machines, take a lock against other upgrades, and plan the work.
 //! 2. Stage: copy the packages, try their programs, and back up the cluster. No machine has changed yet.
 //! 3. Install the programs, and restart controllers and agents. The controllers keep the feature level, so
 //!    the previous version can still read all data, and the user can go back.
@@ -103,6 +103,7 @@ pub async fn upgrade(client: &Client, args: &Upgrade, cluster: &dyn ClusterSteps
 /// Locks the cluster, and returns the lock and the steps in the order in which they have to run.
 async fn prepare(client: &Client, args: &Upgrade, release: &Release) -> Result<(RunningAction, Vec<Step>)> {
     let members = Members::fetch(client).await?;
+    plan::check_versions(&members).map_err(|reason| Failure::failed(reason.to_string()))?;
     let mut machines = find_machines(&members, args).await?;
     let lock = lock_cluster(&machines, &members).await?;
     // Another upgrade may have changed the machines before the lock was taken.

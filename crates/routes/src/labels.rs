@@ -20,8 +20,8 @@ pub use file::{FILE_SECTIONS, FileDeclarations};
 pub use middleware::parse_users_file;
 pub use router::find_entrance;
 pub use short_form::{
-    add_password_file, check_short_route, create_console_router, create_www_route, has_route_options,
-    list_password_files, parse_password,
+    add_password_file, check_short_route, create_console_router, create_www_route, list_password_files,
+    parse_password,
 };
 
 use std::{collections::BTreeMap, fmt, time::Duration};

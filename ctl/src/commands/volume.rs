@@ -61,7 +61,7 @@ pub(crate) async fn run(client: &Client, command: VolumeCommand, wait_timeout: D
                 driver: driver.unwrap_or_default(),
                 ..VolumeSpec::default()
             };
-            client.check_volume_level(&spec).await?;
+            client.check_controllers().await?;
             let request = CreateVolumeRequest {
                 request_id: request_id(),
                 name: name.clone(),

@@ -10,7 +10,7 @@ use wharf_client::{
     rollout::{Progress, ServiceStatus},
     step_images::{Refresh, pin_step_images},
 };
-use wharf_proto::v1::{ContainerSpec, CsiSpec, ServiceSpec, StackSpec, TaskTemplate, VolumeSpec, object};
+use wharf_proto::v1::{ContainerSpec, ServiceSpec, TaskTemplate, object};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -216,27 +216,18 @@ fn a_short_name_does_not_move_a_service_to_another_registry() {
 }
 
 #[test]
-fn settings_that_older_controllers_would_ignore_are_refused() {
-    let job = |rest: &str| {
-        parse(&format!("{{a: {{image: a, deploy: {{x-wharf-schedule: {{cron: '@daily'{rest}}}}}}}}}")).spec
-    };
-    let csi =
-        Some(CsiSpec { snapshot_options: [("a".to_owned(), "b".to_owned())].into(), ..CsiSpec::default() });
-    let volume = VolumeSpec { csi, driver: "disks".to_owned(), ..VolumeSpec::default() };
-    let volumes = [("data".to_owned(), volume)].into();
-    let with_volume = StackSpec { volumes, ..StackSpec::default() };
+fn controllers_from_before_the_previous_release_are_refused() {
     let cluster = Cluster::start(1);
-    for (spec, needed) in [(job(""), 5), (job(", suspended: true"), 6), (with_volume, 6)] {
-        for level in [needed - 1, needed] {
-            let mut leader = controller("c1", "leader");
-            let Some(object::Object::Controller(found)) = &mut leader.object else {
-                panic!("it is a controller")
-            };
-            found.cluster_level = level;
-            cluster.script.set_objects(vec![leader]);
-            let spec = spec.clone();
-            let checked = run(&cluster, |client| async move { client.check_stack_level(&spec).await });
-            assert_eq!(checked.is_ok(), level == needed, "level {level}: {checked:?}");
-        }
+    for level in [8, 9] {
+        let mut leader = controller("c1", "leader");
+        let Some(object::Object::Controller(found)) = &mut leader.object else {
+            panic!("it is a controller")
+        };
+        found.level = level;
+        cluster.script.set_objects(vec![leader]);
+        let spec = parse("{a: {image: a}}").spec;
+        let checked = run(&cluster, |client| async move { client.check_stack_level(&spec).await });
+        let is_refused = checked.is_err_and(|error| error.message.contains("too old for this client"));
+        assert_eq!(is_refused, level == 8, "level {level}");
     }
 }

@@ -118,7 +118,7 @@ async fn join_cluster(
         advertise_address: choose_advertise_address(args, &names),
         names: names.iter().map(ToString::to_string).collect(),
         description: None,
-        // Only controllers have a feature level.
+        // Only controllers and agents report a feature level.
         level: 0,
     };
     let joined =

@@ -54,7 +54,12 @@ impl Connection {
         let found = match self {
             Connection::Wharf(wharf) => {
                 let names = vec![node_name(client)];
-                let request = GetRequest { kind: Kind::Node.into(), names, ..GetRequest::default() };
+                let request = GetRequest {
+                    kind: Kind::Node.into(),
+                    names,
+                    level: wharf_cluster::level::Level::NEWEST.0.into(),
+                    ..GetRequest::default()
+                };
                 wharf.get(request).await?.into_inner().objects.len()
             }
             Connection::Etcd(etcd) => {

@@ -120,8 +120,7 @@ impl Controllers {
                 advertise_address: String::new(),
                 names: Vec::new(),
                 description: None,
-                // Only controllers have a feature level.
-                level: 0,
+                level: wharf_cluster::level::Level::NEWEST.0.into(),
             };
             join(&address, &token, details, &directory).await.context("a node cannot join")?;
         }
@@ -168,8 +167,15 @@ impl Controllers {
     pub async fn get(&self, kind: Kind) -> anyhow::Result<Vec<Object>> {
         let running = self.members.iter().position(Option::is_some).context("no controller runs")?;
         let mut client = self.client(running).await?.max_decoding_message_size(usize::MAX);
-        let objects =
-            client.get(GetRequest { kind: kind.into(), ..GetRequest::default() }).await?.into_inner().objects;
+        let objects = client
+            .get(GetRequest {
+                kind: kind.into(),
+                level: wharf_cluster::level::Level::NEWEST.0.into(),
+                ..GetRequest::default()
+            })
+            .await?
+            .into_inner()
+            .objects;
         Ok(objects.into_iter().filter_map(|object| object.object).collect())
     }
 

@@ -60,7 +60,12 @@ pub async fn measure(args: &WatchArgs, dir: &Path, report: &mut Report) -> anyho
         let ready = ready.clone();
         watchers.spawn(async move {
             let names = vec![node_name(0)];
-            let request = GetRequest { kind: Kind::Node.into(), names, ..GetRequest::default() };
+            let request = GetRequest {
+                kind: Kind::Node.into(),
+                names,
+                level: wharf_cluster::level::Level::NEWEST.0.into(),
+                ..GetRequest::default()
+            };
             let stream = client.watch(request).await?.into_inner();
             receive_changes(stream, last, ready).await
         });

@@ -95,6 +95,7 @@ impl Client {
             kind: Kind::Stack.into(),
             names: vec![key.to_owned()],
             stale: consistency == Consistency::Stale,
+            level: wharf_client::CLIENT_LEVEL,
             ..GetRequest::default()
         };
         let response =

@@ -25,11 +25,9 @@ services:
 
 #[test]
 fn a_file_for_one_machine_works_on_three() {
-    let controller_args = ["--max-level", "7"].map(str::to_owned).into();
-    let mut cluster = Cluster::start_with(Options { controllers: 1, controller_args, ..Options::default() });
+    let cluster = Cluster::start_with(Options { controllers: 1, ..Options::default() });
     let image = import_hello(&cluster, "1");
-    check_old_bridge(&mut cluster, &image);
-    check_new_bridge(&cluster, &image);
+    check_bridge(&cluster, &image);
     check_local_ports(&cluster, &image);
     check_ports_of_proxies(&cluster, &image);
 }
@@ -53,44 +51,7 @@ fn expect_connections(cluster: &Cluster, stack: &str) {
     }
 }
 
-/// A stack from before the upgrade keeps its network and its tasks, and the remedy keeps its data.
-fn check_old_bridge(cluster: &mut Cluster, image: &str) {
-    let file = create_bridged("old", image, "internal: false");
-    cluster.apply(&file);
-    cluster.run_ok(&["exec", "old/db", "sh", "-c", "echo kept >/data/word"]);
-    let list_tasks = |cluster: &Cluster| {
-        let tasks = [cluster.wait_for_running("old/db", 1, 60), cluster.wait_for_running("old/web", 3, 60)];
-        BTreeSet::from_iter(tasks.into_iter().flatten().map(|task| (task.id, task.pid)))
-    };
-    let tasks = list_tasks(cluster);
-
-    cluster.set_controller_args(&[]);
-    cluster.stop_controller(0);
-    cluster.start_controller(0);
-    cluster.wait_for_output("get controllers", &["c1"]);
-    cluster.wait_until_nodes_are_ready();
-    // Until the level has risen, the new network would be cut apart, too.
-    let renamed = create_bridged("old", image, "name: old_app_2");
-    let path = cluster.write_file("renamed.yaml", &renamed);
-    let read_plan = || String::from_utf8_lossy(&cluster.run(&["plan", "-f", &path]).stdout).into_owned();
-    wait_until("the level has risen", 60, read_plan, |plan| {
-        plan.contains("old_app_2") && !plan.contains("does not reach")
-    });
-
-    let plan = cluster.apply(&file);
-    assert!(plan.contains("Nothing changes") && plan.contains("(name: old_app_2)"), "{plan}");
-    assert_eq!(list_tasks(cluster), tasks);
-    let status = wait_for_problem(cluster, "network-split:old/web", true);
-    assert!(status.contains("(name: old_app_2)"), "{status}");
-
-    cluster.apply(&renamed);
-    expect_connections(cluster, "old");
-    assert_eq!(cluster.run_ok(&["exec", "old/db", "cat", "/data/word"]), "kept\n");
-    wait_for_problem(cluster, "network-split", false);
-    cluster.run_line("rm stack old --yes");
-}
-
-fn check_new_bridge(cluster: &Cluster, image: &str) {
+fn check_bridge(cluster: &Cluster, image: &str) {
     let file = create_bridged("new", image, "ipam: {config: [{subnet: 172.22.1.0/24}]}");
     cluster.apply(&file);
     expect_connections(cluster, "new");

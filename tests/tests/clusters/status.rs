@@ -163,7 +163,7 @@ fn add_short_certificate(cluster: &Cluster) {
 
 #[test]
 fn ordinary_work_causes_no_message_and_remedies_help_as_they_are_printed() {
-    let controller_args = ["--max-level", "6"].map(str::to_owned).into();
+    let controller_args = ["--max-level", "9"].map(str::to_owned).into();
     let mut cluster =
         Cluster::start_with(Options { controllers: 1, agents: 2, controller_args, ..Options::default() });
     let image = import_busybox(&cluster, "1.0");

@@ -94,9 +94,9 @@ impl Session {
             held: (generation != Generation::default()).then_some(generation),
             process: process_id.to_owned(),
             volumes: Some(VolumesHeld { directories: remembered, ..held }),
-            // This agent understands two compact forms of network updates that older agents do not.
             takes_peer_changes: true,
             takes_packed_lists: true,
+            level: wharf_cluster::level::Level::NEWEST.0.into(),
         };
         let mut exchange = Exchange::open(&mut client, hello, &self.reports).await?;
         *was_connected = true;

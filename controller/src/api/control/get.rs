@@ -5,29 +5,25 @@ use tonic::{Request, Response, Status, metadata::MetadataMap, transport::Channel
 
 use super::{
     ApiResult,
-    legacy_readers::{hide_history_values, may_print_history},
     selection::{Reader, Selection},
 };
 use crate::{
     access::gate::{Actor, Caller},
+    api::compatibility::check_client,
     core::{Core, no_leader_error},
     replica::View,
 };
 use wharf_proto::v1::{GetRequest, GetResponse, Kind, control_api_client::ControlApiClient};
 
 pub(super) async fn get(core: &Core, request: Request<GetRequest>) -> ApiResult<GetResponse> {
+    check_client(request.get_ref())?;
     if let Some(response) =
         ask_leader(core, &request, |mut leader, request| async move { leader.get(request).await }).await?
     {
         return Ok(response);
     }
     let reader = Reader::Client(Actor::from_extensions(&request)?.rights.clone());
-    let hides_values = may_print_history(request.get_ref());
-    let mut response = read(core, request.into_inner(), reader).await?;
-    if hides_values {
-        response.get_mut().objects.iter_mut().for_each(hide_history_values);
-    }
-    Ok(response)
+    read(core, request.into_inner(), reader).await
 }
 
 /// Returns the requested objects, as far as the reader may read them.

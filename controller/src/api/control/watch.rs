@@ -8,7 +8,6 @@ use std::{
     time::Duration,
 };
 
-use futures::TryStreamExt;
 use tokio::{sync::mpsc, time::Instant};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
@@ -16,7 +15,6 @@ use tonic::{Request, Response, Status};
 use super::{
     ApiResult,
     get::ask_leader,
-    legacy_readers::{awaits_verdict, fail_superseded_releases},
     selection::{Reader, Selection},
 };
 use crate::{
@@ -25,6 +23,7 @@ use crate::{
         gate::Actor,
         views::{Affected, SortKey},
     },
+    api::compatibility::check_client,
     core::Core,
     leader::offload,
     replica::Changes,
@@ -44,6 +43,7 @@ pub(super) async fn watch(
     core: &Arc<Core>,
     request: Request<GetRequest>,
 ) -> ApiResult<ResponseStream<WatchResponse>> {
+    check_client(request.get_ref())?;
     // Only the leader knows the states of all controllers, so it answers requests for them.
     if let Some(responses) =
         ask_leader(core, &request, |mut leader, request| async move { leader.watch(request).await }).await?
@@ -51,13 +51,7 @@ pub(super) async fn watch(
         return Ok(responses.map(|stream| Box::pin(stream) as ResponseStream<WatchResponse>));
     }
     let reader = Reader::Client(Actor::from_extensions(&request)?.rights.clone());
-    let is_adapted = awaits_verdict(request.get_ref());
-    let responses = follow(core, request.into_inner(), reader).await?;
-    if !is_adapted {
-        return Ok(responses);
-    }
-    Ok(responses
-        .map(|stream| Box::pin(stream.map_ok(fail_superseded_releases)) as ResponseStream<WatchResponse>))
+    follow(core, request.into_inner(), reader).await
 }
 
 /// Sends the requested objects and their changes, as far as the reader may read them.

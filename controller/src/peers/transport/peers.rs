@@ -228,14 +228,18 @@ impl Peers {
         }
     }
 
+    /// Returns the level that a peer names in a stream's metadata, or the first level if it names none.
+    pub(crate) fn read_level(metadata: &MetadataMap) -> Level {
+        metadata.get(LEVEL).and_then(|level| level.to_str().ok()?.parse().ok()).map_or(Level::FIRST, Level)
+    }
+
     /// Stores the metadata of a stream that a peer has opened. The peer counts as connected until the result
     /// is dropped. Returns `None` if the address or the version is missing or too long.
     pub(crate) fn register_stream(self: &Arc<Self>, id: u64, metadata: &MetadataMap) -> Option<StreamGuard> {
         let value = |key| metadata.get(key)?.to_str().ok().filter(|value| value.len() <= MAX_METADATA_BYTES);
         let address = value(ADDRESS)?.to_owned();
         let version = value(VERSION)?.to_owned();
-        // Versions that have no feature levels yet do not send this value.
-        let level = value(LEVEL).and_then(|level| level.parse().ok()).map_or(Level::FIRST, Level);
+        let level = Self::read_level(metadata);
         let reported_info = PeerInfo { address, version, level, connected: true };
         // The peer has just sent its current address, which replaces one that the search has found.
         self.found_addresses.lock().remove(&id);

@@ -71,8 +71,6 @@ impl Level {
     pub const ROUTES: Level = Level::FIFTH;
     /// Volumes can have backups.
     pub const BACKUPS: Level = Level::FIFTH;
-    /// The spec of a volume can have a size limit, a plugin or a backup policy.
-    pub const EXTENDED_VOLUME_SPECS: Level = Level::FIFTH;
     /// The placement of a volume is undone if its first task never starts.
     pub const VOLUME_RESERVATIONS: Level = Level::FIFTH;
     /// The state records the directories of nodes that tasks write to.
@@ -426,10 +424,7 @@ impl Level {
 }
 
 /// Features of level 9 for runs.
-impl Level {
-    /// A run with the settings of a service can have another image.
-    pub const ONE_OFF_IMAGES: Level = Level::NINTH;
-}
+impl Level {}
 
 /// Features of level 9 for takeovers from Docker.
 impl Level {
@@ -441,8 +436,6 @@ impl Level {
 impl Level {
     /// The container of a single replica has its fixed address itself.
     pub const OWN_FIXED_ADDRESSES: Level = Level::NINTH;
-    /// A route in the short form can ask for a password, or redirect to another name.
-    pub const ROUTE_OPTIONS: Level = Level::NINTH;
 }
 
 /// Features of level 9 for placement.

@@ -10,6 +10,7 @@ use crate::{
     release::compare_versions,
 };
 use anyhow::{Result, bail};
+use wharf_cluster::{level::Level, model::NodeState};
 
 /// Work that a machine needs to run a version.
 #[derive(Debug, PartialEq, Eq)]
@@ -20,6 +21,29 @@ pub(super) struct Work {
     pub(super) restarts: bool,
     /// True if it needs the last step, after which there is no way back.
     pub(super) finishes: bool,
+}
+
+/// Fails if the cluster has programs that the new controllers would refuse. A node that is down has no tasks
+/// to lose, so it holds no upgrade back.
+pub(super) fn check_versions(members: &Members) -> Result<()> {
+    let oldest = Level::PREVIOUS;
+    let way_on = format!(
+        "first upgrade to the release with feature level {oldest}, with its client, or upgrade all machines \
+         together by hand (docs/upgrading.md)"
+    );
+    let level = members.controllers.iter().map(|controller| controller.cluster_level).max();
+    if let Some(level) = level.filter(|level| !Level::is_compatible(*level)) {
+        bail!("the cluster has feature level {level}, which is too old for this version; {way_on}");
+    }
+    let old_nodes = members.nodes.iter().filter(|node| {
+        node.state() != Some(NodeState::Down)
+            && node.description.as_ref().is_some_and(|description| !description.has_compatible_agent())
+    });
+    let names = Vec::from_iter(old_nodes.map(|node| node.name.as_str())).join(", ");
+    if !names.is_empty() {
+        bail!("the agents of these nodes are too old for this version: {names}; {way_on}");
+    }
+    Ok(())
 }
 
 /// Returns the work for a machine, or why it cannot get this version.
@@ -88,11 +112,28 @@ pub(super) fn rank(facts: &Facts, members: &Members) -> u8 {
 mod tests {
     use super::*;
     use crate::facts::{AGENT, CONTROLLER};
+    use wharf_proto::v1::{Node, NodeDescription};
 
     fn plan(changes: &str, version: &str) -> Result<[bool; 3]> {
         let work =
             find_work(&Facts::example(&format!("{changes}\ninstallation=deb\nversion=1.1.0"), &[]), version)?;
         Ok([work.installs, work.restarts, work.finishes])
+    }
+
+    #[test]
+    fn programs_from_before_the_previous_release_stop_an_upgrade() {
+        let check = |level, keeps_points, state: &str| {
+            let mut members = Members::example(1);
+            members.controllers[0].cluster_level = level;
+            let description = Some(NodeDescription { keeps_points, ..NodeDescription::default() });
+            let (name, state) = ("m7".to_owned(), state.to_owned());
+            members.nodes = vec![Node { name, state, description, ..Node::default() }];
+            check_versions(&members).map_err(|reason| reason.to_string())
+        };
+        assert_eq!(check(9, true, "ready"), Ok(()));
+        assert_eq!(check(9, false, "down"), Ok(()));
+        assert!(check(8, true, "ready").unwrap_err().contains("has feature level 8"));
+        assert!(check(9, false, "ready").unwrap_err().contains("too old for this version: m7"));
     }
 
     #[test]

@@ -3,8 +3,7 @@
 //! with a public certificate.
 //!
 //! One option may follow: `?password-file=PATH` names the secret with the site's password by its path in the
-//! containers, and `?redirect=HOST` sends visitors to another name. They are part of the route, because an
-//! older controller then refuses the route, while it would serve it without a label that it does not know.
+//! containers, and `?redirect=HOST` sends visitors to another name.
 
 use std::net::IpAddr;
 
@@ -28,12 +27,6 @@ pub fn check_short_route(text: &str) -> Result<()> {
     let (route, option) = split_option(text);
     parse_route(String::new(), route)?;
     option.map(parse_option).transpose().map(drop)
-}
-
-/// Returns whether a label has routes with options.
-#[must_use]
-pub fn has_route_options(name: &str, value: &str) -> bool {
-    name == ROUTE_LABEL && value.contains('?')
 }
 
 /// Returns `route` with the option that asks for the password in the secret at `path`.

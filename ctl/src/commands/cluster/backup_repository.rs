@@ -64,7 +64,7 @@ pub(super) async fn run<'a>(open_client: impl Fn() -> Result<&'a Client>, args: 
 async fn run_job(client: &Client, what: What, args: &Backup) -> Result<Vec<SavedCopy>> {
     let default_backups = args.volumes.as_deref().map(parse_default_backups);
     if default_backups.is_some() {
-        client.check_default_backup_level().await?;
+        client.check_controllers().await?;
     }
     let request = BackupJobRequest { request_id: request_id(), what: Some(what), default_backups };
     let call = |mut api: Api, request| async move { api.run_backup_job(request).await };

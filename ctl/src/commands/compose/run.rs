@@ -111,7 +111,6 @@ async fn prepare_service(
         let container = template.and_then(|template| template.container.as_ref());
         let image = container.map(|container| container.image.clone());
         if runs && has_only_new_image && !is_risky && image.is_some() {
-            invocation.client.check_one_off_image_level().await?;
             eprintln!("note: the run has the new image of {name}, which keeps its own until the next up");
             let has_data = plan.point.as_ref().is_some_and(|point| !point.data.is_empty());
             let releases = list_releases(invocation.client, &change.stack.spec.name).await?;

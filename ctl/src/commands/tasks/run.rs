@@ -46,7 +46,7 @@ pub(crate) async fn run(client: &Client, mut args: Run) -> Result<()> {
     let mut spec = compose::create_service(&args)?;
     let container = &mut spec.template.container;
     let service = if args.service {
-        client.check_one_off_level().await?;
+        client.check_controllers().await?;
         // The controller adds the settings of the service, and its image unless one is given.
         container.image = args.service_image.clone().unwrap_or_default();
         names::resolve_service(client, &args.image).await?

@@ -58,7 +58,7 @@ impl<'a> Change<'a> {
     /// Decrypts the secrets of a stack, and checks that the cluster supports its settings.
     pub(crate) async fn begin(client: &'a Client, args: &'a Apply, stack: Stack) -> Result<Self> {
         let stack = crate::decryption::decrypt_stack(client, stack).await?;
-        // Older controllers would silently ignore settings that they do not know.
+        // Controllers that are too old would silently ignore settings that they do not know.
         client.check_stack_level(&stack.spec).await?;
         Ok(Change { client, args, stack, left_out: BTreeSet::new(), orphans: Vec::new(), notes: Vec::new() })
     }

@@ -231,7 +231,9 @@ impl ControlApi for FakeControl {
     type RunBackupJobStream = ReplyStream<VolumeJobProgress>;
 
     async fn plan_stack(&self, _: Request<PlanStackRequest>) -> Reply<PlanStackResponse> {
-        Ok(Response::new(self.0.plan.lock().unwrap().clone()))
+        let mut plan = self.0.plan.lock().unwrap().clone();
+        plan.amendments.get_or_insert_default();
+        Ok(Response::new(plan))
     }
 
     async fn apply_stack(&self, request: Request<ApplyStackRequest>) -> Reply<WriteResponse> {

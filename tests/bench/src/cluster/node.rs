@@ -123,6 +123,7 @@ impl Node {
             volumes: Some(VolumesHeld::default()),
             takes_peer_changes: true,
             takes_packed_lists: true,
+            level: wharf_cluster::level::Level::NEWEST.0.into(),
         };
         let mut client = create_client(channel);
         let reports = self.reports.clone();

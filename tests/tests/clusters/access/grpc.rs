@@ -244,7 +244,9 @@ impl Objects {
             |what| encode!(VolumeJobRequest { names: ["shop_grpc".to_owned()], what: Some(what) });
         let node_images = |what| encode!(NodeImagesRequest { what: Some(what) });
         match name.trim_start_matches("ControlApi.") {
-            "Get" | "Watch" => encode!(GetRequest { kind: v1::Kind::Service }),
+            "Get" | "Watch" => {
+                encode!(GetRequest { kind: v1::Kind::Service, level: wharf_client::CLIENT_LEVEL })
+            }
             "ListAccess" => encode!(ListAccessRequest { kind: "account" }),
             "ListAccess/permit" => encode!(ListAccessRequest { kind: "permit" }),
             "ListAccess/quota" => encode!(ListAccessRequest { kind: "quota" }),
@@ -426,6 +428,7 @@ pub fn compare_calls(cluster: &Cluster, image: &str) -> Vec<String> {
             let request = v1::GetRequest {
                 kind: v1::Kind::Service.into(),
                 names: vec!["shop/web".to_owned()],
+                level: wharf_client::CLIENT_LEVEL,
                 ..Default::default()
             };
             let service = match admin

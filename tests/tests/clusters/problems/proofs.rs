@@ -19,10 +19,13 @@ pub(super) enum Proof {
     /// Its only remedy is a program of systemd, which no test on clusters has. A test in this file sees it
     /// end with its cause.
     NeedsSystemd(&'static str),
+    /// Only data of a feature level at which no controller runs can cause it. The simulation checks its cause
+    /// in this file, but no test runs its remedy.
+    NeedsOldData(&'static str),
 }
 
 pub(super) fn find_proof(kind: Kind) -> Proof {
-    use Proof::{EndsHere, EndsIn, ExplainedHere, ExplainedIn, NeedsSystemd};
+    use Proof::{EndsHere, EndsIn, ExplainedHere, ExplainedIn, NeedsOldData, NeedsSystemd};
     let lost_store = "tests/tests/clusters/standbys/lost_store.rs";
     let standbys = "crates/problems/tests/troubles/standbys.rs";
     match kind {
@@ -55,7 +58,8 @@ pub(super) fn find_proof(kind: Kind) -> Proof {
         Kind::FailoverWaiting => EndsIn("tests/tests/clusters/standbys.rs"),
         Kind::StateBackupFailing => EndsIn("tests/tests/clusters/state_backups.rs"),
         Kind::RepositoryUnusable | Kind::NotSaved => EndsIn("tests/tests/clusters/nightly_backups.rs"),
-        Kind::NetworkSplit | Kind::PortsSplit => EndsIn("tests/tests/clusters/compose_placement.rs"),
+        Kind::NetworkSplit => NeedsOldData("tests/sim/src/features.rs"),
+        Kind::PortsSplit => EndsIn("tests/tests/clusters/compose_placement.rs"),
         Kind::ClusterTimeWrong => EndsIn("controller/tests/cluster/clocks.rs"),
         Kind::RouteDown => EndsIn("tests/sim/tests/scripts/cases/remedy_taken_route_port.script"),
         Kind::NodeRemoved | Kind::NodeCopied => EndsIn("tests/tests/clusters/removed_nodes.rs"),
@@ -89,7 +93,7 @@ fn the_tests_that_follow_remedies_name_their_kinds() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     for kind in Kind::ALL {
         let files = match find_proof(*kind) {
-            Proof::EndsIn(file) | Proof::NeedsSystemd(file) => vec![file],
+            Proof::EndsIn(file) | Proof::NeedsSystemd(file) | Proof::NeedsOldData(file) => vec![file],
             Proof::ExplainedIn { remedy, end } => vec![remedy, end],
             Proof::EndsHere | Proof::ExplainedHere => Vec::new(),
         };
