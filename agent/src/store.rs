@@ -21,12 +21,16 @@ use wharf_proto::v1::{AssignedTask, Generation};
 
 use crate::tasks::task::Status;
 
-use database::{CONTROLLERS, GENERATION, JOIN_ADDRESSES, REFUSED_PROCESS};
+use database::{CONTROLLERS, FORMAT, FORMAT_RECORD, GENERATION, JOIN_ADDRESSES, REFUSED_PROCESS};
 use pending::Key;
 use writer::Writer;
 
 /// Name of the database file in the agent's data directory.
 pub const FILE_NAME: &str = "agent.redb";
+
+/// Next step if the content of the database cannot be read.
+const WAY_ON: &str = "start the version that wrote it, or move agent.redb out of the agent's data directory. \
+                      Containers then keep running, and a controller sends the tasks again";
 
 /// Reason why the database cannot be used.
 #[derive(Debug, Error)]
@@ -43,6 +47,26 @@ pub enum StoreError {
     /// A record cannot be encoded.
     #[error("cannot encode a record for the agent's database: {0}")]
     Encode(#[from] serde_json::Error),
+    /// Another version has written the database in a format that this one does not know.
+    #[error("the agent's database has format {found}, and this version knows only {FORMAT}; {WAY_ON}")]
+    Format {
+        /// Format that the database names.
+        found: String,
+    },
+    /// The record of a task cannot be read. Without it, the agent would remove the task's container.
+    #[error("cannot read task {task} in the agent's database: {cause}; {WAY_ON}")]
+    Unreadable {
+        /// Id of the task.
+        task: String,
+        /// Reason why its record is invalid.
+        cause: String,
+    },
+}
+
+impl StoreError {
+    fn unreadable(id: u64, cause: &impl ToString) -> Self {
+        StoreError::Unreadable { task: TaskId(id).to_string(), cause: cause.to_string() }
+    }
 }
 
 /// Handle of the database. Cheap to clone.
@@ -56,7 +80,7 @@ impl Store {
     /// and until then running containers are left unchanged.
     ///
     /// # Errors
-    /// If the file cannot be read, or another process uses it.
+    /// If the file cannot be read, has an unknown format, or another process uses it.
     pub fn open(directory: &Path) -> Result<Self, StoreError> {
         std::fs::create_dir_all(directory)?;
         let path = directory.join(FILE_NAME);
@@ -65,7 +89,8 @@ impl Store {
         if let Err(error) = database::open_file(&path) {
             database::replace_damaged(&path, error)?;
         }
-        Writer::start(move || database::open_file(&path).map_err(StoreError::from)).map(Self::from)
+        Writer::start(move || database::open_file(&path).map_err(StoreError::from))
+            .and_then(Self::check_format)
     }
 
     /// Opens a database on the caller's storage. `storage` is called again after each failed write. Tests use
@@ -74,7 +99,18 @@ impl Store {
     /// # Errors
     /// If the storage cannot be read.
     pub fn open_on<B: StorageBackend>(storage: impl Fn() -> B + Send + 'static) -> Result<Self, StoreError> {
-        Writer::start(move || Ok(database::new_builder().create_with_backend(storage())?)).map(Self::from)
+        Writer::start(move || Ok(database::new_builder().create_with_backend(storage())?))
+            .and_then(Self::check_format)
+    }
+
+    /// Returns the store, if this version knows its format. A database that names none has the first format.
+    fn check_format(writer: Writer) -> Result<Self, StoreError> {
+        match writer.read(|txn| database::read_record(txn, FORMAT_RECORD))? {
+            Some(found) if found != FORMAT.as_bytes() => {
+                Err(StoreError::Format { found: String::from_utf8_lossy(&found).into_owned() })
+            }
+            _ => Ok(Store { writer: Arc::new(writer) }),
+        }
     }
 
     /// Returns the generation of the stored assignment, or the default if there is none. Newer assignments
@@ -87,24 +123,29 @@ impl Store {
         Ok(bytes.and_then(|bytes| Generation::decode(bytes.as_slice()).ok()).unwrap_or_default())
     }
 
-    /// Returns the assigned tasks. A record that this version cannot decode is left out: a controller sends
-    /// the task again.
+    /// Returns the assigned tasks.
     ///
     /// # Errors
-    /// If the database cannot be read.
+    /// If the database or one of the tasks cannot be read.
     pub fn tasks(&self) -> Result<Vec<AssignedTask>, StoreError> {
         let rows = self.writer.read(|txn| database::read_rows(txn, database::TASKS))?;
-        Ok(rows.into_iter().filter_map(|(_, bytes)| AssignedTask::decode(bytes.as_slice()).ok()).collect())
+        let read = |(id, bytes): (u64, Vec<u8>)| {
+            AssignedTask::decode(bytes.as_slice()).map_err(|error| StoreError::unreadable(id, &error))
+        };
+        rows.into_iter().map(read).collect()
     }
 
     /// Returns all stored statuses of tasks.
     ///
     /// # Errors
-    /// If the database cannot be read.
+    /// If the database or one of the statuses cannot be read.
     pub fn statuses(&self) -> Result<Vec<(TaskId, Status)>, StoreError> {
         let rows = self.writer.read(|txn| database::read_rows(txn, database::STATUSES))?;
-        let read = |(id, bytes): (u64, Vec<u8>)| Some((TaskId(id), serde_json::from_slice(&bytes).ok()?));
-        Ok(rows.into_iter().filter_map(read).collect())
+        let read = |(id, bytes): (u64, Vec<u8>)| match serde_json::from_slice::<Status>(&bytes) {
+            Ok(status) => Ok((TaskId(id), status)),
+            Err(error) => Err(StoreError::unreadable(id, &error)),
+        };
+        rows.into_iter().map(read).collect()
     }
 
     /// Returns the controllers' addresses.
@@ -220,12 +261,6 @@ impl Store {
     }
 }
 
-impl From<Writer> for Store {
-    fn from(writer: Writer) -> Self {
-        Store { writer: Arc::new(writer) }
-    }
-}
-
 impl From<DatabaseError> for StoreError {
     fn from(error: DatabaseError) -> Self {
         StoreError::Database(Box::new(error.into()))
@@ -275,6 +310,37 @@ mod tests {
         store.assign(&Generation { term: 1, session: 1, sequence: 1 }, &[task(1)], &[]);
         store.flush().await.unwrap();
         assert!(directory.path().join("agent.redb.damaged").exists());
+    }
+
+    #[tokio::test]
+    async fn a_task_or_a_status_that_does_not_decode_is_an_error() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = Store::open(directory.path()).unwrap();
+        store.assign(&Generation::default(), &[task(1)], &[]);
+        store.writer.enqueue([Key::Task(2), Key::Status(2)].map(|key| (key, Some(vec![0xff]))));
+        store.flush().await.unwrap();
+        for error in [store.tasks().unwrap_err(), store.statuses().unwrap_err()] {
+            let text = error.to_string();
+            assert!(text.starts_with("cannot read task 2 ") && text.contains("move agent.redb"), "{text}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_database_of_a_later_format_is_refused_and_kept() {
+        let directory = tempfile::tempdir().unwrap();
+        {
+            let store = Store::open(directory.path()).unwrap();
+            store.assign(&Generation::default(), &[task(1)], &[]);
+            store.flush().await.unwrap();
+            let format = store.writer.read(|txn| database::read_record(txn, FORMAT_RECORD)).unwrap();
+            assert_eq!(format.as_deref(), Some(FORMAT.as_bytes()));
+            store.writer.enqueue([(Key::Record(FORMAT_RECORD), Some(b"2".to_vec()))]);
+            store.flush().await.unwrap();
+        }
+        for _ in 0..2 {
+            let error = Store::open(directory.path()).unwrap_err();
+            assert!(matches!(&error, StoreError::Format { found } if found == "2"), "{error}");
+        }
     }
 
     #[test]

@@ -24,6 +24,10 @@ pub(super) const IMAGES: Rows = TableDefinition::new("images");
 /// Maps the name of a single record to its content.
 const RECORDS: TableDefinition<&str, &[u8]> = TableDefinition::new("records");
 
+/// Version of the tables and their records. A change that earlier versions would misread needs the next one.
+pub(super) const FORMAT: &str = "1";
+/// Record with the database's format. Agents up to feature level 9 neither write nor read it.
+pub(super) const FORMAT_RECORD: &str = "format";
 /// Record with the position of the assignment in the sequence of changes.
 pub(super) const GENERATION: &str = "generation";
 /// Record with the controllers' current addresses, as a controller has sent them.
@@ -114,6 +118,7 @@ pub(super) fn write(db: &Database, batch: &Batch) -> Result<(), redb::Error> {
         let mut statuses = txn.open_table(STATUSES)?;
         let mut images = txn.open_table(IMAGES)?;
         let mut records = txn.open_table(RECORDS)?;
+        drop(records.insert(FORMAT_RECORD, FORMAT.as_bytes())?);
         for (key, value) in batch {
             match (key, value) {
                 (Key::Task(id), Some(bytes)) => drop(tasks.insert(id, bytes.as_slice())?),

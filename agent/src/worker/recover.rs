@@ -121,16 +121,10 @@ fn load_prepared(components: &Components, id: TaskId) -> Option<PreparedContaine
 fn load_assigned_tasks(components: &Components) -> Result<BTreeMap<TaskId, TaskAssignment>, StoreError> {
     let mut assigned = BTreeMap::new();
     for record in components.store.tasks()? {
-        match TaskAssignment::try_from(record) {
-            Ok(task) => {
-                assigned.insert(task.id, task);
-            }
-            // Another version of the agent has written this record. The controller sends the task again.
-            Err(error) => tracing::warn!(
-                error = format_error(&error),
-                "ignoring a stored task that this version cannot read"
-            ),
-        }
+        let id = record.id.clone();
+        let task = TaskAssignment::try_from(record)
+            .map_err(|error| StoreError::Unreadable { task: id, cause: format_error(&error) })?;
+        assigned.insert(task.id, task);
     }
     Ok(assigned)
 }

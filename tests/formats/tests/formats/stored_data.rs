@@ -159,6 +159,10 @@ fn the_agents_databases_of_released_versions_can_be_read() {
         for name in data.tasks {
             assert!(names.contains(name), "{name} is missing in {names:?}");
         }
+        for task in &tasks {
+            let assignment = wharf_agent::tasks::task::TaskAssignment::try_from(task.clone());
+            assert!(assignment.is_ok(), "{}: {:?}", task.name, assignment.err());
+        }
         let statuses = store.statuses().expect("read the statuses");
         let running = statuses.iter().filter(|(_, status)| status.state == TaskState::Running).count();
         assert_eq!(running, data.running, "{statuses:?}");
