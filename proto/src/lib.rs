@@ -25,6 +25,7 @@ pub mod detach_keys;
 pub mod differences;
 pub mod display;
 pub mod docker_names;
+pub mod drain_text;
 pub mod history;
 mod intent;
 pub mod interact;

@@ -22,7 +22,7 @@ use wharf_proto::v1::{
 
 use crate::{
     api::{Result, Visitor},
-    compose,
+    compose, drains,
     html::{count, render_notice},
     pages::source,
     route::Fields,
@@ -67,6 +67,7 @@ pub(crate) fn execute<'a>(
         "roll-back" => Box::pin(releases::roll_back(visitor, form)),
         "set-image" => Box::pin(stacks::set_image(visitor, form, registry)),
         "scale" => Box::pin(stacks::scale(visitor, form)),
+        "plan-drain" => Box::pin(drains::show_plan(visitor, name)),
         "read-plan" => Box::pin(async move { Ok(Reply::Show(source::load_plan(visitor, name).await)) }),
         "list-updates" => Box::pin(updates::list(visitor, name)),
         "check-updates" => Box::pin(updates::check(visitor, name)),
@@ -158,7 +159,12 @@ async fn make_call(visitor: &Visitor, action: &str, form: &Fields) -> Result<Rep
                     group.reason
                 )
             });
-            let text = format!("Node {name} is {availability}.{}", warnings.collect::<String>());
+            let mut text = if availability == "drained" {
+                format!("Draining {name}. Its state becomes \"drained\" when its tasks have left.")
+            } else {
+                format!("Node {name} is {availability}.")
+            };
+            text.extend(warnings);
             return Ok(Reply::Show(render_notice(if stranded.is_empty() { Ok(&text) } else { Err(&text) })));
         }
         _ => return Err(Status::not_found("there is no such action; load the page again")),

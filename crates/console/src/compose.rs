@@ -33,7 +33,10 @@ use crate::{
     actions::{Reply, parse_number},
     api::{Result, Visitor},
     html::render_notice,
-    pages::deploy::{render_findings, render_plan},
+    pages::{
+        deploy::{render_findings, render_plan},
+        source::find_source,
+    },
     route::{Fields, link},
 };
 pub(crate) use draft::Finding;
@@ -53,7 +56,7 @@ pub(crate) async fn check(visitor: &Visitor, form: &Fields) -> Result<Reply> {
 /// Shows what the text would change. `registry` is the preferred registry for short image names.
 pub(crate) async fn plan(visitor: &Visitor, form: &Fields, registry: Option<&str>) -> Result<Reply> {
     let mut draft = prepare(visitor, form, registry).await?;
-    Ok(Reply::Show(match request_plan(visitor, &mut draft).await? {
+    Ok(Reply::Show(match request_plan(visitor, form, &mut draft).await? {
         Some(planned) => show_plan(&draft.findings, &planned),
         None => render_errors(&draft.findings),
     }))
@@ -63,7 +66,7 @@ pub(crate) async fn plan(visitor: &Visitor, form: &Fields, registry: Option<&str
 /// instead.
 pub(crate) async fn apply(visitor: &Visitor, form: &Fields, registry: Option<&str>) -> Result<Reply> {
     let mut draft = prepare(visitor, form, registry).await?;
-    let Some(planned) = request_plan(visitor, &mut draft).await? else {
+    let Some(planned) = request_plan(visitor, form, &mut draft).await? else {
         return Ok(Reply::Show(render_errors(&draft.findings)));
     };
     // The cluster answers `Aborted` if the stack no longer has the version that the user has seen.
@@ -147,19 +150,38 @@ async fn decrypt(client: &Client, edit: Edit, draft: &mut Draft) -> Result<()> {
 
 /// Asks the cluster for the plan. If the draft has errors or the cluster refuses it, returns `None`, and the
 /// reason is a finding.
-async fn request_plan(visitor: &Visitor, draft: &mut Draft) -> Result<Option<PlannedStack>> {
+async fn request_plan(visitor: &Visitor, form: &Fields, draft: &mut Draft) -> Result<Option<PlannedStack>> {
     if draft.has_errors() {
         return Ok(None);
     }
     let planned = visitor.client().plan_stack(&draft.spec, &draft.intent, /* show_values */ false).await;
     match planned.map_err(Status::from) {
-        Ok(planned) => Ok(Some(planned)),
+        Ok(planned) => {
+            if form.get("path").is_empty() && planned.plan.version != 0 {
+                let replacement = describe_replacement(visitor, &draft.spec.name).await?;
+                draft.findings.push(Finding::warning(replacement));
+            }
+            Ok(Some(planned))
+        }
         Err(status) if status.code() == Code::Unavailable => Err(status),
         Err(status) => {
             draft.findings.push(Finding::error(status.message()));
             Ok(None)
         }
     }
+}
+
+/// Says what a pasted text does to the existing stack of its name. The user may think that the name is free.
+async fn describe_replacement(visitor: &Visitor, stack: &str) -> Result<String> {
+    let follows_git = find_source(visitor, stack).await?.is_some();
+    Ok(format!(
+        "stack {stack} exists{}; this text replaces it, with all its services and stored files; to run both, choose another name",
+        if follows_git {
+            ", and follows a Git repository, whose next commit would replace it again"
+        } else {
+            ""
+        }
+    ))
 }
 
 fn show_plan(findings: &[Finding], PlannedStack { spec, plan }: &PlannedStack) -> maud::Markup {

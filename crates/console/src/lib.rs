@@ -15,6 +15,7 @@ mod actions;
 mod api;
 mod assets;
 mod compose;
+mod drains;
 mod graphs;
 mod html;
 mod live;

@@ -121,26 +121,16 @@ pub(crate) fn render_scale(service: &str, replicas: u32) -> Markup {
 
 /// Renders the buttons for the availabilities that a node does not have.
 pub(crate) fn render_availability(node: &str, current: &str) -> Markup {
-    let choices = [
-        ("cordoned", "Cordon", format!("Give {node} no new tasks? Its tasks keep running.")),
-        (
-            "drained",
-            "Drain",
-            format!(
-                "Move all tasks of {node} to other nodes, as in an update? Tasks with data on {node} stay stopped."
-            ),
-        ),
-    ];
-    let other_choices = choices.iter().filter(|(availability, ..)| *availability != current);
+    let fields = [("name", node), ("availability", "cordoned")];
+    let question = format!("Give {node} no new tasks? Its tasks keep running.");
     html! {
         @if current != "active" { (render_activate(node)) }
-        @for (availability, label, question) in other_choices {
-            (render_button(
-                "set-availability",
-                &[("name", node), ("availability", availability)],
-                label,
-                question,
-            ))
+        @if current != "cordoned" { (render_button("set-availability", &fields, "Cordon", &question)) }
+        @if current != "drained" {
+            form method="post" action="plan-drain" {
+                input type="hidden" name="name" value=(node);
+                button { "Drain…" }
+            }
         }
     }
 }

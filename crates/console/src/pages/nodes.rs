@@ -17,6 +17,7 @@ use wharf_units::text::clean_output;
 use super::View;
 use crate::{
     api::{Result, Visitor, list_request},
+    drains::load_remainders,
     graphs::{self, Limits, Subject},
     html::{
         Tone, buttons,
@@ -40,10 +41,11 @@ pub(super) async fn load_list(visitor: &Visitor, filter: &str) -> Result<View> {
         visitor.get::<Controller>(list_request(Kind::Controller)),
         async { Ok(graphs::load_node_use(visitor).await) },
     )?;
+    let drains = load_remainders(visitor, &nodes).await;
     let content = html! {
         (render_list_heading("Nodes", "Nodes run the containers. Controllers decide where.", filter))
         section #nodes aria-label="Nodes" {
-            (render_list(&nodes, &used, Some(&visitor.rights), Selection::Matching(filter)))
+            (render_list(&nodes, &used, &drains, Some(&visitor.rights), Selection::Matching(filter)))
         }
         section #controllers { h2 { "Controllers" } (render_controllers(&controllers, filter)) }
         (render_commands(&[
@@ -55,14 +57,19 @@ pub(super) async fn load_list(visitor: &Visitor, filter: &str) -> Result<View> {
     Ok(View { watches: vec![list_request(Kind::Node)], ..View::new("Nodes", "nodes", content) })
 }
 
-fn judge_node(node: &Node) -> (Tone, String) {
+/// `drains` has what the drains that have not ended still wait for.
+fn judge_node(node: &Node, drains: &BTreeMap<String, String>) -> (Tone, String) {
     let state = node_state(node);
+    let remainder = drains.get(&node.id);
     let tone = match (find_node_problem(node), node.availability()) {
         (Some(problem), _) => find_tone(&problem),
         (None, Some(Availability::Active)) if node.state() == Some(NodeState::Ready) => Tone::Good,
+        _ if remainder.is_some() => Tone::Busy,
         _ => Tone::Quiet,
     };
-    let text = if node.availability() == Some(Availability::Active) {
+    let text = if let Some(remainder) = remainder {
+        format!("{state}, draining: {remainder}")
+    } else if node.availability() == Some(Availability::Active) {
         state.to_owned()
     } else {
         format!("{state}, {}", node.availability)
@@ -75,6 +82,7 @@ fn judge_node(node: &Node) -> (Tone, String) {
 pub(super) fn render_list(
     nodes: &[Node],
     used: &BTreeMap<String, NodeUse>,
+    drains: &BTreeMap<String, String>,
     rights: Option<&Rights>,
     selection: Selection,
 ) -> Markup {
@@ -82,7 +90,7 @@ pub(super) fn render_list(
         [Main("Node"), Main("State"), Main("Tasks"), Main("CPUs"), Main("Memory"), Main("Disk"), Actions];
     let has_actions = rights.is_some_and(Rights::is_admin);
     let columns = if has_actions { &columns[..] } else { &columns[..columns.len() - 1] };
-    let mut nodes: Vec<_> = nodes.iter().map(|node| (judge_node(node), node)).collect();
+    let mut nodes: Vec<_> = nodes.iter().map(|node| (judge_node(node, drains), node)).collect();
     // `Bad` and `Warning` are less than `Busy`. `min` makes all other tones equal, so those nodes keep their
     // order.
     nodes.sort_by_key(|((tone, _), _)| *tone.min(&Tone::Busy));
@@ -179,7 +187,7 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
         .collect();
     problems
         .retain(|problem| own_problem_ids.contains(&problem.id) || own_problem_ids.contains(&problem.cause));
-    let (tone, state) = judge_node(&node);
+    let (tone, state) = judge_node(&node, &load_remainders(visitor, std::slice::from_ref(&node)).await);
     let facts = [
         ("Address", machine.address),
         ("Kernel", machine.kernel),

@@ -17,6 +17,7 @@ use wharf_proto::{
 use super::{RetryHint, View, nodes, select_kinds, source, stack};
 use crate::{
     api::{Result, Visitor, list_request},
+    drains::load_remainders,
     graphs::load_node_use,
     html::{
         Tone,
@@ -61,6 +62,7 @@ pub(super) async fn load(visitor: &Visitor) -> Result<View> {
     // A problem that another problem has caused is not counted.
     let roots = split_consequences(&problems).len();
     let title = if roots == 0 { "Overview".to_owned() } else { count(roots, "problem") };
+    let drains = if stale { BTreeMap::new() } else { load_remainders(visitor, &nodes).await };
     let content = html! {
         (render_verdict(&services, &nodes, &problems, roots, &incomplete))
         @if !incomplete.is_empty() { p #incomplete .muted { "Problems may be missing: " (incomplete) "." } }
@@ -77,7 +79,7 @@ pub(super) async fn load(visitor: &Visitor) -> Result<View> {
         }
         section #nodes {
             h2 { a href="nodes" { "Nodes" } }
-            (nodes::render_list(&nodes, &used, /* rights */ None, ROWS))
+            (nodes::render_list(&nodes, &used, &drains, /* rights */ None, ROWS))
         }
         (render_recent_changes(&events))
     };

@@ -17,8 +17,9 @@ use crate::{
 };
 use std::io::{IsTerminal, stderr, stdin};
 use tokio::time::Instant;
+use wharf_proto::drain_text::DrainText;
 use wharf_proto::v1::{
-    DrainedTask, PlanDrainRequest, PlanDrainResponse, PlannedOutage, PlannedVolumeMove, StrandedService,
+    PlanDrainRequest, PlanDrainResponse, PlannedOutage, PlannedVolumeMove, StrandedService,
     drained_task::Fate,
 };
 use wharf_units::text::clean_output_line;
@@ -49,8 +50,8 @@ impl Drain<'_> {
     pub(crate) async fn print_plan(&self) -> Result<()> {
         let plan = self.request_plan(self.volumes).await?;
         let moves = plan.moves.iter().map(|planned| self.describe_move(planned));
-        let tasks = plan.tasks.iter().map(|task| self.describe_task(task));
-        let outages = plan.outages.iter().map(|outage| self.describe_outage(outage));
+        let tasks = plan.tasks.iter().map(|task| self.to_text().describe_task(task));
+        let outages = plan.outages.iter().map(|outage| self.to_text().describe_outage(outage));
         moves.chain(tasks).chain(outages).try_for_each(|line| print_sentence(&line))
     }
 
@@ -64,7 +65,7 @@ impl Drain<'_> {
         let PlanDrainResponse { mut tasks, outages, .. } =
             self.request_plan(/* volumes */ false).await.unwrap_or_default();
         for outage in &outages {
-            eprintln!("{}", self.describe_outage(outage));
+            eprintln!("{}", self.to_text().describe_outage(outage));
         }
         if yes || !stdin().is_terminal() || !stderr().is_terminal() {
             return Ok(());
@@ -74,7 +75,7 @@ impl Drain<'_> {
             return Ok(());
         }
         for task in &tasks {
-            eprintln!("{}", self.describe_task(task));
+            eprintln!("{}", self.to_text().describe_task(task));
         }
         let node = self.node;
         eprintln!(
@@ -103,7 +104,7 @@ impl Drain<'_> {
             |service: &str| paced.iter().any(|known| known.service == service && !known.is_conditional);
         let further = outages.into_iter().filter(|outage| !is_known(&outage.service));
         let describe = |outage: PlannedOutage| {
-            self.describe_outage(&PlannedOutage {
+            self.to_text().describe_outage(&PlannedOutage {
                 reason: reason.to_owned(),
                 setting: "a longer --timeout, or none".to_owned(),
                 ..outage
@@ -194,41 +195,7 @@ impl Drain<'_> {
         }
     }
 
-    fn describe_outage(&self, outage: &PlannedOutage) -> String {
-        let PlannedOutage { service, reason, setting, is_conditional } = outage;
-        let condition = if *is_conditional {
-            ", unless its starting replicas run by their deadline"
-        } else if self.live {
-            ", unless it moves with its memory"
-        } else {
-            ""
-        };
-        let remedy =
-            if setting.is_empty() { String::new() } else { format!("; to prevent that, set {setting}") };
-        format!("{service} will have no replica for a moment{condition}: {reason}{remedy}")
-    }
-
-    /// Says what the drain does to a task. A task is *asleep* if its service has been stopped for being idle,
-    /// and will start on demand.
-    fn describe_task(&self, task: &DrainedTask) -> String {
-        let fate = match &task.fate {
-            Some(Fate::RestartsOn(node)) if task.asleep => format!("is asleep, and will wake on {node}"),
-            Some(Fate::Stranded(reason)) if task.asleep => format!("is asleep, and could not wake: {reason}"),
-            Some(Fate::Stranded(reason)) if task.stopped => {
-                format!("is stopped, and could not start: {reason}")
-            }
-            Some(Fate::RestartsOn(node)) => format!("restarts on {node}"),
-            Some(Fate::Stays(_)) => format!("stays on {}", self.node),
-            Some(Fate::Stranded(reason)) if self.moves_first() => {
-                format!("keeps running on {}: {reason}", self.node)
-            }
-            Some(Fate::Stranded(reason)) => format!("stops and stays down: {reason}"),
-            None => "stops".to_owned(),
-        };
-        if self.live && task.can_move_live {
-            format!("{} moves with its memory; if that fails, it {fate}", task.name)
-        } else {
-            format!("{} {fate}", task.name)
-        }
+    fn to_text(&self) -> DrainText<'_> {
+        DrainText { node: self.node, live: self.live, moves_first: self.moves_first() }
     }
 }

@@ -7,7 +7,6 @@
 use crate::{
     client::{Client, list_request},
     failure::Result,
-    operations::shortfalls::count_tasks,
 };
 use std::{collections::BTreeSet, time::Duration};
 use tokio::time::{Instant, sleep};
@@ -86,10 +85,7 @@ impl<'a> PacedDrain<'a> {
             if let Some(outcome) = find_outcome(&progress, self.limit, self.started.elapsed()) {
                 return Ok(outcome);
             }
-            let remainder = match progress.leaving {
-                0 => format!("waiting for {} to start", count_tasks(progress.awaited as usize)),
-                leaving => format!("{} left", count_tasks(leaving as usize)),
-            };
+            let remainder = progress.describe_remainder().unwrap_or_default();
             if remainder != shown {
                 eprintln!("draining {}: {remainder}", self.node);
                 shown = remainder;
