@@ -74,7 +74,7 @@ fn main() -> ExitCode {
             // Without a message, only the exit code counts, such as the exit code of a program in a
             // container.
             if !failure.message.is_empty() {
-                eprintln!("error: {}", failure.message);
+                eprintln!("error: {}", output::describe_failure(&failure));
             }
             ExitCode::from(failure.exit_code)
         }

@@ -2,12 +2,12 @@
 //! need not parse the error message.
 
 use std::fmt::Display;
-use wharf_units::text::escape_value;
+use wharf_units::{CommandLine, text::escape_value};
 
 use prost::Message;
 use tonic::{Status, metadata::MetadataValue};
 
-use crate::v1::Cause;
+use crate::v1::{AdvisedCommand, Cause};
 
 const CAUSE_HEADER: &str = "wharf-cause-bin";
 /// Largest size of an encoded cause. A name from a request can be longer than a header may be.
@@ -35,6 +35,14 @@ impl Cause {
         }
         status
     }
+}
+
+/// Adds the commands that the message of an error advises to its cause.
+#[must_use]
+pub fn attach_advice(status: Status, commands: &[CommandLine]) -> Status {
+    let commands =
+        commands.iter().map(|command| AdvisedCommand { words: command.words().to_vec() }).collect();
+    Cause { commands, ..Cause::read(&status) }.attach(status)
 }
 
 /// Returns the status `NotFound` for a missing object, with its cause attached.

@@ -48,7 +48,7 @@ mod states;
 
 use tonic::{body::Body, codegen::http};
 
-pub use cause::missing_error;
+pub use cause::{attach_advice, missing_error};
 pub use convert::Invalid;
 /// Data model that messages are converted to, for crates that depend on this crate, but not on
 /// `wharf-cluster`.

@@ -25,7 +25,7 @@ use wharf_cluster::{
     state::{Rejection, Reply},
 };
 use wharf_codec::encode_command;
-use wharf_proto::v1::Cause;
+use wharf_proto::{attach_advice, v1::Cause};
 
 /// Delay before a leader loop (such as the scheduler) proposes again while the replica is overloaded or the
 /// disk is nearly full.
@@ -66,7 +66,9 @@ impl From<WriteError> for Status {
     fn from(error: WriteError) -> Self {
         let message = error.to_string();
         match error {
-            WriteError::Rejected(Rejection::Advised(advice)) => WriteError::Rejected(advice.plain).into(),
+            WriteError::Rejected(Rejection::Advised(advice)) => {
+                attach_advice(WriteError::Rejected(advice.plain).into(), &advice.remedies)
+            }
             WriteError::Rejected(Rejection::NotFound(absence)) => {
                 let cause = absence.object.map(|object| Cause::missing(&object.0, &object.1));
                 cause.unwrap_or_default().attach(Status::not_found(message))

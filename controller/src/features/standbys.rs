@@ -44,10 +44,12 @@ use wharf_cluster::{
     },
     state::State,
 };
+use wharf_proto::attach_advice;
 use wharf_proto::v1::{
     self, BlobChunk, NodeImagesRequest, OpenStandby, PullNodeImage, StreamData, SyncStandbysRequest,
     SyncStandbysResponse, node_images_request, open_stream::What, stream_data::Data,
 };
+use wharf_units::CommandLine;
 
 const INTERVAL: Duration = Duration::from_millis(250);
 /// Interval while a takeover waits for the end of a lease, because each delay lengthens the outage.
@@ -141,11 +143,13 @@ pub(crate) async fn check_arbiter_removal(core: &Core, node: NodeId) -> Result<(
         while !has_answered() {
             if sessions.started.elapsed() > asked + WRITER_TIMEOUT {
                 let (arbiter, writer) = (state.node_name(node), state.node_name(writer));
-                return Err(Status::failed_precondition(format!(
+                let command = CommandLine::wharf(["node", "rm", &writer, "--force"]);
+                let message = format!(
                     "node {arbiter} renews the lease of {writer}, which does not answer; both may only be cut off, so \
                      a standby could become a second writer; bring {writer} back; if it is switched off for good, \
-                     remove it first: wharf node rm {writer} --force"
-                )));
+                     remove it first: {command}"
+                );
+                return Err(attach_advice(Status::failed_precondition(message), &[command]));
             }
             sleep(TAKEOVER_INTERVAL).await;
         }

@@ -10,8 +10,8 @@ mod table;
 pub mod time;
 
 pub use advice::{
-    advise, advise_apply, advise_wharf, find_advice_context, note_commands, print_context_reminder,
-    set_advice_context, set_project_options,
+    advise, advise_apply, advise_wharf, describe_failure, find_advice_context, note_commands,
+    print_context_reminder, set_advice_context, set_project_options,
 };
 pub use cells::measure;
 pub use fit::{find_terminal_width, fit_table};

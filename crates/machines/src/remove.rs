@@ -47,10 +47,18 @@ use wharf_proto::v1::{
 };
 use wharf_units::text::clean_message_line;
 
-const LOST_ADVICE: &str = "If ssh has another name for the machine, give that one. If the machine is lost, use wharf node rm and \
-                           wharf controller rm --force";
-const DISTRUST_ADVICE: &str =
-    "To remove a member without asking its machine, use wharf node rm and wharf controller rm";
+fn advise_for_lost_machine() -> String {
+    format!(
+        "If ssh has another name for the machine, give that one. If the machine is lost, use {} and {}",
+        advise_wharf(["node", "rm"]),
+        advise_wharf(["controller", "rm", "--force"])
+    )
+}
+
+fn advise_for_distrusted_machine() -> String {
+    let [node, controller] = ["node", "controller"].map(|kind| advise_wharf([kind, "rm"]));
+    format!("To remove a member without asking its machine, use {node} and {controller}")
+}
 
 /// `client` is a failure if there is no context, as after the end of a cluster.
 pub async fn remove(
@@ -69,7 +77,7 @@ pub async fn remove(
         members => members?,
     };
     let machine = Machine::inspect(members.find_destination(&args.machine), &[]).await;
-    let machine = machine.map_err(|failure| advise(failure, LOST_ADVICE))?;
+    let machine = machine.map_err(|failure| advise(failure, &advise_for_lost_machine()))?;
     let Machine { shell, facts } = &machine;
     // The context can belong to another cluster by now.
     let is_named_node = members.nodes.iter().any(|node| node.name == args.machine);
@@ -190,7 +198,7 @@ async fn verify_members(
     ] {
         if is_member {
             let proven = proof::verify(shell, facts, role, &client.credentials.get()).await;
-            proven.map_err(|failure| advise(failure, DISTRUST_ADVICE))?;
+            proven.map_err(|failure| advise(failure, &advise_for_distrusted_machine()))?;
         }
     }
     Ok(())

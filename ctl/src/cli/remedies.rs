@@ -107,7 +107,7 @@ fn find_unknown_word<'a>(root: &clap::Command, arguments: &'a str) -> Option<&'a
     for word in arguments.split([';', ',', ')', '`', ':', '.', '|']).next()?.split_whitespace() {
         if let Some(option) = word.strip_prefix("--") {
             let knows = |argument: &clap::Arg| argument.get_long() == Some(option);
-            if !command.get_arguments().chain(root.get_arguments()).any(knows) {
+            if option != "help" && !command.get_arguments().chain(root.get_arguments()).any(knows) {
                 return Some(word);
             }
         } else if !has_values && let Some(subcommand) = command.find_subcommand(word) {

@@ -123,8 +123,9 @@ fn print_closing_advice(adoptions: &[Adoption]) -> Result<()> {
             "Backup jobs that read Docker's volumes now get old data; to replace them, see: wharf volume backup --help",
         )?;
     }
-    print_line("Docker keeps its stopped containers and its data; to go back: wharf adopt --undo")?;
-    print_line("When you no longer need the way back, run: wharf adopt --finish")
+    let [undo, finish] = ["--undo", "--finish"].map(|option| advise_wharf(["adopt", option]));
+    print_line(&format!("Docker keeps its stopped containers and its data; to go back: {undo}"))?;
+    print_line(&format!("When you no longer need the way back, run: {finish}"))
 }
 
 /// Fails unless `selected` has each of the named `projects`. `silence` is a clause on a node whose records
@@ -227,7 +228,11 @@ async fn take_over_all(client: &Client, adoptions: &[Adoption], wait_timeout: Du
 
 /// Gives adoptions back to Docker after a failure, and returns the failure with what has become of them.
 async fn retreat(client: &Client, adoptions: &[Adoption], cause: Failure, wait_timeout: Duration) -> Failure {
-    let advice = "to continue: wharf adopt; to go back to Docker: wharf adopt --undo";
+    let advice = format!(
+        "to continue: {}; to go back to Docker: {}",
+        advise_wharf(["adopt"]),
+        advise_wharf(["adopt", "--undo"])
+    );
     // The way back needs the same controllers and nodes.
     if cause.exit_code == UNREACHABLE {
         return Failure {

@@ -34,6 +34,19 @@ fn follow_refusal(cluster: &Cluster, line: &str, start: &str) {
     follow(cluster, &refusal, start, &[("NODE", "a1")]);
 }
 
+/// A typed command gets the context. A command in a sentence stays as it is, and one line names the context.
+fn check_advice_for_other_context(cluster: &Cluster) {
+    let file = cluster.path("drill.json");
+    cluster.run_line(&format!("user add drill --role admin --context-file {file}"));
+    cluster.run_line(&format!("context add {file} --name drill"));
+    let reminder = "note: to run a command above in this cluster, add --context drill";
+    let (_, typed) = cluster.run_err(&["--context", "drill", "restart", "run/once.1"]);
+    assert!(typed.contains("(wharf --context drill rm service run/once)"), "{typed}");
+    let (_, plain) = cluster.run_err(&["--context", "drill", "volume", "snapshots", "unknown"]);
+    assert!(plain.contains(": wharf volume create") && plain.trim_end().ends_with(reminder), "{plain}");
+    assert!(!cluster.run_err(&["volume", "snapshots", "unknown"]).1.contains("--context"));
+}
+
 #[test]
 fn a_refused_command_succeeds_after_its_advice() {
     let cluster = start_cluster();
@@ -65,6 +78,7 @@ fn a_refused_command_succeeds_after_its_advice() {
     let start = format!("run -d --name once --init {image} sleep 1h");
     cluster.run_line(&start);
     cluster.wait_for_running("run/once", 1, 60);
+    check_advice_for_other_context(&cluster);
     follow_refusal(&cluster, "restart run/once.1", "wharf rm service");
     cluster.run_line(&start);
     cluster.run_line("rm service run/once --yes");

@@ -37,10 +37,12 @@ use wharf_cluster::{
     state::{Reply, State},
 };
 use wharf_proto::{
+    attach_advice,
     convert::{check_container_name, check_container_request},
     missing_error,
     v1::{CreateContainerRequest, CreateContainerResponse, RenameContainerRequest, WriteResponse},
 };
+use wharf_units::CommandLine;
 
 /// Creator of a container.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -107,11 +109,12 @@ async fn create_with_id(
         name => name.to_owned(),
     };
     if let Some(other) = find_existing(&name) {
+        let command = CommandLine::wharf(["rm", "service"]).arg(other.name.to_string());
         let message = format!(
-            "there is already a run {0}: choose another name, or delete it with its files (wharf rm service {0})",
+            "there is already a run {}: choose another name, or delete it with its files ({command})",
             other.name
         );
-        return Err(conflict(message));
+        return Err(attach_advice(conflict(message), &[command]));
     }
     let name = to_stored_name(&name);
     // `near` is a label in the form `KEY=VALUE`.

@@ -18,8 +18,9 @@ use wharf_cluster::{
     scheduler::check_successor_placement,
     state::State,
 };
-use wharf_proto::missing_error;
 use wharf_proto::v1::{RestartTasksRequest, WriteResponse};
+use wharf_proto::{attach_advice, missing_error};
+use wharf_units::CommandLine;
 
 /// Largest number of tasks in one request.
 const MAX_TASKS: usize = 1000;
@@ -100,10 +101,12 @@ fn find_replaceable_task(state: &State, text: &str) -> Result<(TaskId, DesiredSt
         check_not_a_container(service)?;
     }
     if service.is_some_and(|service| service.is_run()) {
-        return Err(Status::failed_precondition(format!(
-            "{name} was started by `wharf run` and cannot be restarted: delete it with its files (wharf rm service {}) and run it again",
-            name.rsplit_once('.').map_or(name.as_str(), |(service, _)| service)
-        )));
+        let run = name.rsplit_once('.').map_or(name.as_str(), |(service, _)| service);
+        let command = CommandLine::wharf(["rm", "service", run]);
+        let message = format!(
+            "{name} was started by `wharf run` and cannot be restarted: delete it with its files ({command}) and run it again"
+        );
+        return Err(attach_advice(Status::failed_precondition(message), &[command]));
     }
     check_successor_placement(state, task).map_err(|reason| {
         Status::failed_precondition(format!(

@@ -22,7 +22,9 @@ use wharf_cluster::{
     },
     state::{Rejection, State},
 };
+use wharf_proto::attach_advice;
 use wharf_proto::v1::{DataReturn, PlanUndoRequest, UndoPlan};
+use wharf_units::CommandLine;
 
 /// Plans the return of a stack for a caller who may deploy it. `stack` is empty if the request names a
 /// service.
@@ -111,8 +113,8 @@ pub(super) fn skip_point_if(is_asked: bool, state: &State, rollback: &mut Rollba
 }
 
 /// Returns the advice to take back the last update with its data, or to return so to the release `to`, if
-/// that is possible.
-pub(super) fn advise_return(state: &State, name: &str, to: Option<u64>) -> Option<String> {
+/// that is possible, and the command in that advice.
+pub(super) fn advise_return(state: &State, name: &str, to: Option<u64>) -> Option<(String, CommandLine)> {
     let stack = state.stack(name)?;
     let last = stack.releases.iter().rfind(|release| release.origin != ReleaseOrigin::Restart)?;
     // The point of an earlier update would take back more than the user means.
@@ -121,17 +123,17 @@ pub(super) fn advise_return(state: &State, name: &str, to: Option<u64>) -> Optio
         return None;
     }
     let number = plan_return(state, name, to).ok()?.to;
-    Some(format!(
-        "to return with the data that release {number} had: wharf rollout undo {name} --with-data --to {number}"
-    ))
+    let command =
+        CommandLine::wharf(["rollout", "undo", name, "--with-data", "--to"]).arg(number.to_string());
+    Some((format!("to return with the data that release {number} had: {command}"), command))
 }
 
 /// Returns the error for the undo of a stack, with the way that is open if its data is the obstacle.
 pub(super) fn refuse_undo(state: &State, stack: &str, to: Option<u64>, rejection: Rejection) -> Status {
-    reject(match (rejection, advise_return(state, stack, to)) {
-        (Rejection::Precondition(reason), Some(advice)) => {
-            Rejection::Precondition(format!("{reason}; {advice}"))
+    match (rejection, advise_return(state, stack, to)) {
+        (Rejection::Precondition(reason), Some((advice, command))) => {
+            attach_advice(reject(Rejection::Precondition(format!("{reason}; {advice}"))), &[command])
         }
-        (rejection, _) => rejection,
-    })
+        (rejection, _) => reject(rejection),
+    }
 }

@@ -23,10 +23,12 @@ use wharf_cluster::{
     state::State,
 };
 use wharf_proto::{
+    attach_advice,
     convert::check_file_name,
     v1::{GetRecipientRequest, GetRecipientResponse, SopsKey, UnlockFileRequest, UnlockFileResponse},
 };
 use wharf_sops::Identity;
+use wharf_units::CommandLine;
 
 /// Largest number of identities in an imported key.
 const MAX_IDENTITIES: usize = 16;
@@ -57,10 +59,12 @@ pub(super) async fn get_recipient(
     }
     let recipients = list_recipients(&read_identities(call, &call.read_latest().await?.state, &name)?);
     if !imported_recipients.is_empty() && imported_recipients != recipients {
-        return Err(Status::already_exists(format!(
-            "stack {} has a key already; when no file needs it any more, remove it with: wharf secret rm {name}",
+        let command = CommandLine::wharf(["secret", "rm", &name]);
+        let message = format!(
+            "stack {} has a key already; when no file needs it any more, remove it with: {command}",
             key.stack
-        )));
+        );
+        return Err(attach_advice(Status::already_exists(message), &[command]));
     }
     Ok(GetRecipientResponse { recipients })
 }

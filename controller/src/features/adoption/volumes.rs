@@ -8,7 +8,9 @@ use tonic::Status;
 
 use super::relay::Relay;
 use wharf_cluster::command::Command;
+use wharf_proto::attach_advice;
 use wharf_proto::v1::{AdoptedProjects, AdoptionPhase, AdoptionRecord};
+use wharf_units::CommandLine;
 
 /// Longest wait for a node's report of the volumes that it has got.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -22,12 +24,12 @@ impl Relay {
             projects.names.contains(&record.name) && record.phase() >= AdoptionPhase::Delivered
         });
         if let Some(record) = records.iter().find(|record| record.is_lost) {
-            return Err(Status::failed_precondition(format!(
-                "node {} has lost its record of {name}, so there is no way back; to end the adoption: \
-                 wharf adopt --finish {name}",
-                self.name,
-                name = record.name
-            )));
+            let command = CommandLine::wharf(["adopt", "--finish", &record.name]);
+            let message = format!(
+                "node {} has lost its record of {}, so there is no way back; to end the adoption: {command}",
+                self.name, record.name
+            );
+            return Err(attach_advice(Status::failed_precondition(message), &[command]));
         }
         let state = self.call.published.state();
         for adopted in records.iter().flat_map(|record| &record.volumes).filter(|volume| !volume.is_returned)
@@ -91,11 +93,11 @@ impl Relay {
             return Ok(());
         }
         if !is_new {
-            return Err(Status::failed_precondition(format!(
-                "the cluster already has a volume {name}; to take the data from Docker, run: \
-                 wharf volume use {name} --node {}",
-                self.name
-            )));
+            let command = CommandLine::wharf(["volume", "use", &name, "--node", &self.name]);
+            let message = format!(
+                "the cluster already has a volume {name}; to take the data from Docker, run: {command}"
+            );
+            return Err(attach_advice(Status::failed_precondition(message), &[command]));
         }
         self.propose(Command::UseVolume { name, node: self.node }).await
     }

@@ -37,13 +37,14 @@ use wharf_cluster::{
     trust::choose_trusted_nodes,
 };
 use wharf_proto::{
+    attach_advice,
     convert::{check_snapshot_name, check_stored_volume_name, parse_copy_mode},
     v1::{
         Cause, MoveTaskRequest, MoveVolumeProgress, MoveVolumeRequest, VolumeJobProgress, VolumeJobRequest,
         volume_job_request::What,
     },
 };
-use wharf_units::text::quote_word;
+use wharf_units::{CommandLine, text::quote_word};
 
 /// Starts the move of a volume to another node. The returned stream shows the progress.
 pub(crate) async fn move_volume(
@@ -337,11 +338,13 @@ fn check_new_node(state: &State, restored: &JobVolume) -> Result<(), Status> {
     let companions = state.volume(name).map(|volume| list_companions(state, volume)).unwrap_or_default();
     for other in companions.iter().filter(|other| !other.data.is_on(restored.node)) {
         if let Some(node) = other.data.list_homes().find_map(|node| state.node(node)) {
-            return Err(Status::failed_precondition(format!(
+            let command = CommandLine::wharf(["node", "rm", &node.name]);
+            let message = format!(
                 "services need volume {name} together with {}, which is on {1}: restore it with --node {1}, or if that node is \
-                 lost: wharf node rm {1}",
+                 lost: {command}",
                 other.name, node.name
-            )));
+            );
+            return Err(attach_advice(Status::failed_precondition(message), &[command]));
         }
     }
     Ok(())
@@ -513,11 +516,14 @@ fn check_stand_in(state: &State, name: &str, is_restore: bool) -> Result<(), Sta
     );
     match state.volume(name) {
         None => Err(Status::not_found(format!("there is no volume {name} now; {way_back}"))),
-        Some(_) if is_restore => Err(Status::failed_precondition(format!(
-            "{name} is an ordinary volume, so a restore would not reach the directory that it is named after; \
-             remove it: wharf volume rm {}; {way_back}",
-            quote_word(name)
-        ))),
+        Some(_) if is_restore => {
+            let command = CommandLine::wharf(["volume", "rm", name]);
+            let message = format!(
+                "{name} is an ordinary volume, so a restore would not reach the directory that it is named after; \
+                 remove it: {command}; {way_back}"
+            );
+            Err(attach_advice(Status::failed_precondition(message), &[command]))
+        }
         Some(_) => Ok(()),
     }
 }

@@ -41,6 +41,7 @@ use wharf_cluster::{
     sleep::is_about_to_run,
     state::State,
 };
+use wharf_proto::attach_advice;
 use wharf_proto::v1::{Cause, RunCommand, SavedCopy, StepFailure, VolumeJobProgress, volume_step::Step};
 
 /// Largest number of tasks that a note names.
@@ -166,10 +167,12 @@ impl Job {
         self.send(result.map(|()| VolumeJobProgress { complete: true, ..Default::default() }).map_err(
             |reason| {
                 let lacks_repository = find_step_failure(&reason) == StepFailure::NoRepository;
-                let keeps_files = reason.is::<super::kept_files::KeptFiles>();
+                let kept = reason.downcast_ref::<super::kept_files::KeptFiles>();
                 let lacks_backup = reason.is::<super::restore::NoBackup>();
-                Cause { lacks_repository, lacks_backup, keeps_files, ..Cause::default() }
-                    .attach(Status::aborted(format!("{reason:#}")))
+                let cause =
+                    Cause { lacks_repository, lacks_backup, keeps_files: kept.is_some(), ..Cause::default() };
+                let commands = kept.map(|kept| kept.1.as_slice()).unwrap_or_default();
+                attach_advice(cause.attach(Status::aborted(format!("{reason:#}"))), commands)
             },
         ));
     }

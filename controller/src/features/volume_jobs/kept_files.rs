@@ -8,11 +8,12 @@ use anyhow::{Context, Result};
 
 use super::{Job, capture::OpenVolume};
 use wharf_proto::v1::{NoArguments, volume_step::Step};
+use wharf_units::CommandLine;
 
 /// Refusal of a restore, which clients recognize by `Cause::keeps_files`.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub(super) struct KeptFiles(String);
+pub(super) struct KeptFiles(String, pub(super) [CommandLine; 2]);
 
 /// Fails if a node finds files in the directory of a volume that has to keep them.
 pub(super) async fn check(job: &Job, agents: &mut [OpenVolume<'_>]) -> Result<()> {
@@ -25,12 +26,13 @@ pub(super) async fn check(job: &Job, agents: &mut [OpenVolume<'_>]) -> Result<()
             continue;
         }
         let caution = if state.is_silent() { "; in a drill, the original may still use them" } else { "" };
-        return Err(KeptFiles(format!(
-            "{path} on {node} has files, which were kept{caution}; to start with these files: wharf volume use \
-             {name} --node {node}; to replace them by the backup: wharf volume restore {name} --backup latest \
-             --node {node}"
-        ))
-        .into());
+        let keep = CommandLine::wharf(["volume", "use", name, "--node", node]);
+        let replace = CommandLine::wharf(["volume", "restore", name, "--backup", "latest", "--node", node]);
+        let message = format!(
+            "{path} on {node} has files, which were kept{caution}; to start with these files: {keep}; to replace \
+             them by the backup: {replace}"
+        );
+        return Err(KeptFiles(message, [keep, replace]).into());
     }
     Ok(())
 }

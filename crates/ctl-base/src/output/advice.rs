@@ -5,7 +5,7 @@
 //! option. Other commands are part of a sentence, such as the stored message of a task. A sentence may quote a
 //! program or a value, so it is never changed: one line at the end names the context instead.
 
-use crate::contexts::Contexts;
+use crate::{contexts::Contexts, failure::Failure};
 use std::{
     ops::Range,
     sync::{
@@ -60,6 +60,14 @@ pub fn advise(command: &CommandLine) -> String {
 /// Returns the client's command with these arguments, like [`advise`].
 pub fn advise_wharf<const N: usize>(arguments: [&str; N]) -> String {
     advise(&CommandLine::wharf(arguments))
+}
+
+/// Returns the message of a failure, with the context in each command that the cluster has sent with it.
+pub fn describe_failure(failure: &Failure) -> String {
+    let commands = failure.cause.commands.iter().map(|command| CommandLine::new(&command.words));
+    commands.fold(failure.message.clone(), |message, command| {
+        message.replace(&command.to_string(), &advise(&command))
+    })
 }
 
 /// Notes whether a text has a command without the context, and returns the text. The functions that print for

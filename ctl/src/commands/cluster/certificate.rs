@@ -93,9 +93,10 @@ pub(crate) async fn run(client: &Client, command: CertificateCommand) -> Result<
             let request = StartRotationRequest { request_id: request_id() };
             client.call_certificates(async |mut api| api.start_rotation(request.clone()).await).await?;
             client.renew_certificate().await?;
-            print_line(
-                "both authorities are trusted now; when `wharf certificate ls` shows no old certificate, run: wharf certificate finish-rotation",
-            )
+            let [list, finish] = ["ls", "finish-rotation"].map(|verb| advise_wharf(["certificate", verb]));
+            print_line(&format!(
+                "both authorities are trusted now; when `{list}` shows no old certificate, run: {finish}"
+            ))
         }
         CertificateCommand::FinishRotation { force, yes: _ } => {
             // This client first gets a certificate of the new CA, so that it does not lock itself out.
@@ -156,7 +157,7 @@ fn print_certificates(client: &Client, certificates: &Certificates, format: Form
     }
     let Some(started) = certificates.rotation_started else { return Ok(()) };
     let next = match identities.iter().filter(|known| known.needs_new_authority).count() {
-        0 => "all have the new one; next: wharf certificate finish-rotation".to_owned(),
+        0 => format!("all have the new one; next: {}", advise_wharf(["certificate", "finish-rotation"])),
         1 => "1 identity has only the old one".to_owned(),
         count => format!("{count} identities have only the old one"),
     };

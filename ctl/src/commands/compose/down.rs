@@ -7,6 +7,7 @@ use crate::{
     client::{into_services, into_stacks, into_volumes, list_request},
     failure::{Failure, Result},
     names::select_stack,
+    output::advise_wharf,
     project::{Warnings, load_outline},
     steps::follow::list_stack_services,
 };
@@ -18,9 +19,10 @@ use wharf_units::CommandLine;
 pub(super) async fn down(invocation: Invocation<'_>, args: &Down) -> Result<()> {
     let client = invocation.client;
     if args.volumes && !args.services.names.is_empty() {
-        return Err(Failure::usage(
-            "--volumes is only for the whole project; leave it out, and then use: wharf volume rm VOLUME",
-        ));
+        let command = advise_wharf(["volume", "rm", "VOLUME"]);
+        return Err(Failure::usage(format!(
+            "--volumes is only for the whole project; leave it out, and then use: {command}"
+        )));
     }
     let mut selection = invocation.select(&args.services.names, Profiles::All).await?;
     if !args.services.names.is_empty() {
