@@ -13,6 +13,7 @@ use wharf_engine::SwarmTask;
 use wharf_identity::{Admission, Listener};
 use wharf_metrics::{Container, Labels, Page, add_container, add_machine};
 use wharf_proto::v1::{NodeDescription, NodeUsage};
+use wharf_units::{MAX_TEXT_BYTES, read_text};
 
 use crate::{usage::read_usage, worker::Worker};
 
@@ -42,10 +43,10 @@ impl MetricsPort {
     /// Reads the bearer token from `token_file`, and listens at `address`. Scrapes must send this token.
     pub(crate) async fn open(address: SocketAddr, token_file: &Path) -> Result<Self> {
         let place = format!("--metrics-token-file {}", token_file.display());
-        let text =
-            std::fs::read_to_string(token_file).with_context(|| format!("{place}: cannot read the file"))?;
-        // Some editors start a file with a byte order mark.
-        let token = text.trim_start_matches('\u{feff}').trim().to_owned();
+        let text = std::fs::File::open(token_file)
+            .and_then(|file| read_text(file, MAX_TEXT_BYTES))
+            .with_context(|| format!("{place}: cannot read the file"))?;
+        let token = text.trim().to_owned();
         ensure!(
             token.len() >= MIN_TOKEN_LENGTH && token.bytes().all(|byte| byte.is_ascii_graphic()),
             "{place}: must have one word of at least {MIN_TOKEN_LENGTH} ASCII characters; create one with: openssl rand -hex 16"

@@ -11,6 +11,7 @@ use nix::unistd::geteuid;
 use wharf_identity::JoinToken;
 use wharf_image::{DiskThresholds, RegistrySettings};
 use wharf_runtime::logs::LogDriver;
+use wharf_units::{MAX_TEXT_BYTES, read_text};
 
 use crate::dns::process::DnsServerArgs;
 use crate::host::users::UsernsRemap;
@@ -376,7 +377,8 @@ impl Cli {
     fn join_token(&self) -> Result<Option<JoinToken>> {
         let text = match (&self.token, &self.token_file) {
             (Some(token), _) => token.clone(),
-            (None, Some(path)) => std::fs::read_to_string(path)
+            (None, Some(path)) => std::fs::File::open(path)
+                .and_then(|file| read_text(file, MAX_TEXT_BYTES))
                 .with_context(|| format!("cannot read the join token from {}", path.display()))?,
             (None, None) => return Ok(None),
         };
@@ -424,6 +426,22 @@ impl Cli {
 mod tests {
     use super::*;
     use clap::CommandFactory;
+
+    #[test]
+    fn a_byte_order_mark_is_no_part_of_a_token() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("token");
+        let find_fault = |content: &[u8]| {
+            std::fs::write(&path, content).unwrap();
+            let cli = Cli::try_parse_from(["wharf-agent", "--token-file", path.to_str().unwrap()]).unwrap();
+            format!("{:#}", cli.join_token().err().unwrap())
+        };
+        let marked = "\u{feff}wharf-cut\r\n";
+        let plain = find_fault(b"wharf-cut");
+        assert_ne!(find_fault(b"cut"), plain);
+        assert_eq!(find_fault(marked.as_bytes()), plain);
+        assert_eq!(find_fault(&Vec::from_iter(marked.encode_utf16().flat_map(u16::to_le_bytes))), plain);
+    }
 
     #[test]
     fn arguments_become_settings() {

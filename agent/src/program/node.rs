@@ -18,6 +18,7 @@ use wharf_image::{Images, ImagesOptions, RegistryOptions};
 use wharf_runtime::client::{Shims, ShimsConfig};
 use wharf_runtime::host::HostFacts;
 use wharf_runtime::runtimes::Runtimes;
+use wharf_units::{MAX_TEXT_BYTES, read_text};
 
 use crate::build::NodeContainers;
 use crate::engine;
@@ -188,7 +189,8 @@ impl Node {
 async fn open_images(settings: &Settings, data_dir: &Path, credentials: &Credentials) -> Result<Images> {
     let mut extra_roots = Vec::new();
     for path in &settings.registry_cas {
-        extra_roots.push(std::fs::read(path).with_context(|| format!("--registry-ca {}", path.display()))?);
+        let pem = std::fs::File::open(path).and_then(|file| read_text(file, MAX_TEXT_BYTES));
+        extra_roots.push(pem.with_context(|| format!("--registry-ca {}", path.display()))?.into_bytes());
     }
     let plain_http = settings.plain_http_registries.clone();
     let identity = Some(build_client_identity(credentials));

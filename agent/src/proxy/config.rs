@@ -168,7 +168,8 @@ mod tests {
         let plain = hash_password("pä:ss word".as_bytes());
         assert!(plain.is_some());
         assert_eq!(hash_password("\u{feff}pä:ss word\r\n".as_bytes()), plain);
-        for invalid in [&b""[..], b"\n", b"a\nb", b"\xff\xfea\0", b"a\0b\0"] {
+        assert_eq!(hash_password(b"\xff\xfea\0"), hash_password(b"a"));
+        for invalid in [&b""[..], b"\n", b"a\nb", b"caf\xe9", b"a\0b\0"] {
             assert_eq!(hash_password(invalid), None, "{invalid:?}");
         }
     }

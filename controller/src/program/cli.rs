@@ -18,6 +18,7 @@ use crate::{
 };
 use wharf_cluster::level::Level;
 use wharf_identity::JoinToken;
+use wharf_units::{MAX_TEXT_BYTES, read_text};
 
 /// Port at which clients of Docker expect an API with TLS.
 const DEFAULT_DOCKER_PORT: u16 = 2376;
@@ -317,7 +318,8 @@ impl StartArgs {
         }
         let token = match (self.token, self.token_file) {
             (Some(token), _) => token,
-            (None, Some(path)) => std::fs::read_to_string(&path)
+            (None, Some(path)) => std::fs::File::open(&path)
+                .and_then(|file| read_text(file, MAX_TEXT_BYTES))
                 .with_context(|| format!("cannot read the token from {}", path.display()))?,
             // A controller that already has data needs no token.
             (None, None) if data_dir.join(LOG_FILE).exists() => {

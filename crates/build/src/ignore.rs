@@ -1,4 +1,4 @@
-//! Parses `.dockerignore`, and matches paths against its patterns.
+//! Matches paths against the patterns of `.dockerignore`.
 //!
 //! A pattern excludes the paths that it matches, and everything below them. A pattern with a leading `!` is
 //! an exception, which includes paths again. Each pattern is compiled into tokens, and matched like a
@@ -6,11 +6,10 @@
 //! far can reach. So no pattern causes exponential backtracking.
 
 use anyhow::{Result, bail};
+use wharf_units::parse_ignore_file;
 
 use crate::pattern::{self, Piece};
 
-/// Largest size of an ignore file in bytes.
-const MAX_FILE_SIZE: usize = 1 << 20;
 /// Largest number of patterns.
 const MAX_PATTERNS: usize = 10_000;
 
@@ -43,14 +42,9 @@ impl IgnorePatterns {
     /// Parses the text of an ignore file.
     ///
     /// # Errors
-    /// If the file is too large or contains an invalid pattern.
+    /// If there are too many patterns, or a pattern is invalid.
     pub fn parse(text: &str) -> Result<Self> {
-        if text.len() > MAX_FILE_SIZE {
-            bail!("the file has {} bytes, at most {MAX_FILE_SIZE} are allowed", text.len());
-        }
-        let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-        let lines = text.lines().filter(|line| !line.starts_with('#')).map(str::to_owned);
-        Self::from_patterns(lines.collect())
+        Self::from_patterns(parse_ignore_file(text))
     }
 
     /// Creates a matcher from patterns. A pattern with a leading `!` is an exception from earlier patterns.

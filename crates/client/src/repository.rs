@@ -23,7 +23,7 @@ const LANES: u32 = 1;
 /// # Errors
 /// [`ErrorKind::Invalid`] if the password is too short.
 pub fn derive_key(password: &str) -> Result<RepositoryKey> {
-    // Editors may add a byte order mark or a line feed, which must not change the key.
+    // Part of the derivation, which can never change: a password may be pasted with invisible ends.
     let password = password.trim_start_matches('\u{feff}').trim();
     if password.chars().count() < MIN_PASSWORD_CHARS {
         let message = format!("the password has fewer than {MIN_PASSWORD_CHARS} characters");

@@ -6,7 +6,6 @@
 
 pub mod convert;
 mod diagnostic;
-pub mod encoding;
 mod encrypted;
 mod env_file;
 mod extends;

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use wharf_cluster::expand::has_placeholder;
 use wharf_sops::EncryptedFile;
+use wharf_units::read_text;
 
-use crate::encoding::{DecodeError, decode};
 use crate::encrypted::{EncryptedVariables, create_file_error, reject_ciphertext};
 use crate::env_file::{self, EnvFile, Format};
 use crate::interpolate::Variables;
@@ -255,15 +255,10 @@ impl<'a> Session<'a> {
                 .error(pos, format!("cannot read {name:?}: the files of the project are too large together"));
             return None;
         }
-        match decode(bytes) {
+        match read_text(bytes.as_slice(), MAX_FILE_BYTES) {
             Ok(text) => Some(text),
-            Err(DecodeError::InvalidUtf8 { line }) => {
-                let message = format!("{name:?} is not valid UTF-8 in line {line}");
-                self.report.error_hint(pos, message, "save it as UTF-8");
-                None
-            }
-            Err(DecodeError::InvalidUtf16) => {
-                self.report.error_hint(pos, format!("{name:?} is not valid UTF-16"), "save it as UTF-8");
+            Err(error) => {
+                self.report.error(pos, format!("cannot read {name:?}: {error}"));
                 None
             }
         }

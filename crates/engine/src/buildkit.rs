@@ -5,7 +5,7 @@
 //! secrets and SSH agents that a build needs ([`sessions`]). Wharf's own builder creates the images, so only
 //! Dockerfiles are supported: neither other frontends nor BuildKit's own language (LLB).
 //!
-//! * `options`, `output`, `ignore`: convert the settings of a build
+//! * `options`, `output`: convert the settings of a build
 //! * `build`: runs a build on a node; `archive`: encodes what the node receives; `push`: pushes the image
 //! * `files`, `grants`, `ssh`, `export`: calls to the client, for its files, credentials, secrets and SSH
 //!   agents, and for the result
@@ -20,7 +20,6 @@ mod export;
 mod files;
 mod frontend;
 mod grants;
-mod ignore;
 mod jobs;
 mod options;
 mod output;

@@ -1,14 +1,11 @@
 //! Reads and writes the private files (mode 0600) of an identity: certificates, keys and client contexts.
 
 use std::fs::{self, DirBuilder, File};
-use std::io::{self, ErrorKind, Read};
+use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
 use wharf_files::{Durability, if_exists, parent, remove_temporary_files, sync_parent, write_atomically};
-
-/// Largest size of a file that is read, in bytes. Valid files are much smaller.
-const MAX_FILE_SIZE: u64 = 1024 * 1024;
 
 /// Creates a directory of mode 0700 and its missing parents, durably.
 ///
@@ -41,14 +38,9 @@ pub(crate) fn rename(from: &Path, to: &Path) -> io::Result<()> {
 
 /// Returns the file's text, or `None` if the file does not exist.
 pub(crate) fn read_text(path: &Path) -> io::Result<Option<String>> {
-    let Some(file) = if_exists(File::open(path))? else { return Ok(None) };
-    let mut text = String::new();
-    // One byte more than the limit is enough to detect a file that is too large.
-    let length = file.take(MAX_FILE_SIZE + 1).read_to_string(&mut text)?;
-    if length as u64 > MAX_FILE_SIZE {
-        return Err(io::Error::new(ErrorKind::FileTooLarge, format!("larger than {MAX_FILE_SIZE} bytes")));
-    }
-    Ok(Some(text))
+    if_exists(File::open(path))?
+        .map(|file| wharf_units::read_text(file, wharf_units::MAX_TEXT_BYTES))
+        .transpose()
 }
 
 #[cfg(test)]

@@ -14,6 +14,7 @@ use aes_gcm::{
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
 use ring::digest::{Context, SHA256, SHA512, digest};
+use wharf_units::read_text;
 
 use crate::{
     Error,
@@ -78,8 +79,8 @@ impl EncryptedFile {
     /// # Errors
     /// If the file is encrypted, but damaged or not for keys of age.
     pub fn parse(name: &str, content: &[u8]) -> Result<Option<Self>, Error> {
-        let Ok(text) = std::str::from_utf8(content) else { return Ok(None) };
-        let text = text.trim_start_matches('\u{feff}');
+        let Ok(text) = read_text(content, content.len()) else { return Ok(None) };
+        let text = text.as_str();
         if is_encrypted_value(text) {
             return Err(Error::new(
                 "it is one value of an encrypted file; encrypt its plain content with: sops encrypt",

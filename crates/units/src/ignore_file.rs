@@ -1,10 +1,9 @@
-//! Parses `.dockerignore`. The patterns are sent to the client, which leaves out matching files when it sends
-//! a build context.
+//! Parses `.dockerignore`, both for our builder and for Docker's client, which gets the patterns and leaves out
+//! the matching files of a build context.
 
 /// Returns the patterns of a `.dockerignore` file.
-pub(super) fn parse(text: &str) -> Vec<String> {
-    // Skip a byte order mark.
-    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+#[must_use]
+pub fn parse_ignore_file(text: &str) -> Vec<String> {
     let lines = text.lines().filter(|line| !line.starts_with('#'));
     lines.map(str::trim).filter(|line| !line.is_empty()).map(clean).collect()
 }
@@ -39,10 +38,9 @@ mod tests {
 
     #[test]
     fn patterns_are_relative_to_the_context() {
-        let text =
-            "\u{feff}# comment\n*.log\r\n\n  /target/  \n! ./keep//a/../b\n a#b\n/\n../up\n/../root\n!\n";
+        let text = "# comment\n*.log\r\n\n  /target/  \n! ./keep//a/../b\n a#b\n/\n../up\n/../root\n!\n";
         assert_eq!(
-            parse(text),
+            parse_ignore_file(text),
             ["*.log", "target", "!keep/b", "a#b", ".", "../up", "root", "!"].map(str::to_owned)
         );
     }

@@ -4,6 +4,7 @@ use crate::failure::{Failure, Result};
 use std::io::{Read, stdin};
 use wharf_cluster::model::explicit_registry;
 use wharf_image::ImageName;
+use wharf_units::read_text;
 
 /// Maximum size of a password in bytes. The cluster has the same limit.
 const MAX_PASSWORD_BYTES: usize = 16 << 10;
@@ -36,18 +37,10 @@ pub fn read_password() -> Result<String> {
 fn read_password_from(input: impl Read) -> Result<String> {
     // A line break may follow the password.
     let max_size = MAX_PASSWORD_BYTES + "\r\n".len();
-    let mut bytes = Vec::new();
-    // One more byte shows that the input is too long.
-    input.take(max_size as u64 + 1).read_to_end(&mut bytes)?;
-    if bytes.len() > max_size {
-        return Err(Failure::usage(format!(
-            "the password on standard input is longer than {MAX_PASSWORD_BYTES} bytes; check which file or command it comes from"
-        )));
-    }
-    let text = String::from_utf8(bytes).map_err(|_| {
-        Failure::usage(
-            "the password on standard input is not text in UTF-8; check which file or command it comes from",
-        )
+    let text = read_text(input, max_size).map_err(|error| {
+        Failure::usage(format!(
+            "cannot read the password from standard input: {error}; check which file or command it comes from"
+        ))
     })?;
     Ok(text.trim_end_matches(['\r', '\n']).to_owned())
 }
@@ -64,7 +57,7 @@ mod tests {
             assert_eq!(read_password_from(input.as_bytes()).unwrap(), longest);
         }
         let too_long = read_password_from(std::io::repeat(b'x')).unwrap_err();
-        assert!(too_long.message.contains("longer than 16384 bytes"), "{}", too_long.message);
+        assert!(too_long.message.contains("longer than 16386 bytes"), "{}", too_long.message);
         assert!(read_password_from(&[0xff][..]).is_err());
     }
 

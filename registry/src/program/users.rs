@@ -1,15 +1,15 @@
 //! `wharf-registry user`: manages accounts directly in the registry's storage, also while the registry runs.
 
-use std::io::Read;
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
+use wharf_units::read_text;
 
 use super::args::{StoreArgs, UserCommand};
 use crate::{AccountChange, Accounts, Limits, NewPassword, Pattern, Storage};
 
 /// Maximum size of a password from standard input, in bytes.
-const MAX_PASSWORD_BYTES: u64 = 16 * 1024;
+const MAX_PASSWORD_BYTES: usize = 16 * 1024;
 
 /// Runs a subcommand of `wharf-registry user`.
 pub(crate) async fn run(command: UserCommand) -> Result<()> {
@@ -63,9 +63,8 @@ fn read_password(from_stdin: bool) -> Result<NewPassword> {
     if !from_stdin {
         return Ok(NewPassword::Generated);
     }
-    let mut text = String::new();
-    let input = std::io::stdin().lock().take(MAX_PASSWORD_BYTES).read_to_string(&mut text);
-    input.context("cannot read the password from standard input")?;
+    let text = read_text(std::io::stdin().lock(), MAX_PASSWORD_BYTES)
+        .context("cannot read the password from standard input")?;
     Ok(NewPassword::Chosen(text.trim_end_matches(['\r', '\n']).to_owned()))
 }
 

@@ -2,7 +2,7 @@
 
 use cargo_metadata::{DependencyKind, Metadata};
 
-/// Small crates that depend on no other one, and that all may use.
+/// Small crates that depend at most on `units`, and that all may use.
 const FOUNDATIONS: [&str; 4] = ["files", "sops", "tls", "units"];
 
 /// Crates in `tests` that may use all others.
@@ -62,7 +62,7 @@ pub fn check(metadata: &Metadata) -> Vec<String> {
         let name = package.name.trim_start_matches("wharf-");
         let allowed: Vec<&str> = match ALLOWED_DEPENDENCIES.iter().find(|(known, _)| *known == name) {
             Some((_, allowed)) => allowed.split_whitespace().chain(FOUNDATIONS).collect(),
-            None if FOUNDATIONS.contains(&name) => Vec::new(),
+            None if FOUNDATIONS.contains(&name) => vec!["units"],
             None if TESTS.contains(&name) => continue,
             None => {
                 problems.push(format!(

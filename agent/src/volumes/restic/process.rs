@@ -13,6 +13,7 @@ use nix::sys::signal::Signal;
 use tokio::process::Command;
 use wharf_cluster::backup::{Repository, explain_restic_error, reports_missing_repository};
 use wharf_proto::v1::OpenRepository;
+use wharf_units::{MAX_TEXT_BYTES, read_text};
 
 use super::INCOMPLETE;
 use super::confinement::Confinement;
@@ -99,13 +100,13 @@ impl Launcher {
             ("RESTIC_CACHE_DIR", cache.into()),
             ("TZ", "UTC".into()),
         ]);
-        launcher.add_secrets(request, &kind);
+        launcher.add_secrets(request, &kind)?;
         Ok(launcher)
     }
 
     /// Passes on the secrets of the request: the repository's password, the keys for S3, and the files for
     /// SSH.
-    fn add_secrets(&mut self, request: &OpenRepository, kind: &Repository) {
+    fn add_secrets(&mut self, request: &OpenRepository, kind: &Repository) -> Result<()> {
         let find = |purpose: &str| request.secrets.get(purpose).map(|secret| &secret[..]);
         // restic reads the content as it does with `--password-file`, so users can open the repository with
         // the same file.
@@ -114,22 +115,23 @@ impl Launcher {
         for (purpose, name) in [("access_key", "AWS_ACCESS_KEY_ID"), ("secret_key", "AWS_SECRET_ACCESS_KEY")]
         {
             if let Some(key) = find(purpose) {
-                self.variables.push((name, decode_text(key).into()));
+                self.variables.push((name, read_secret(purpose, key)?.into()));
             }
         }
-        let Repository::Sftp { destination } = kind else { return };
+        let Repository::Sftp { destination } = kind else { return Ok(()) };
         let mut ssh = "ssh -o BatchMode=yes -o ConnectTimeout=30 -o ServerAliveInterval=60".to_owned();
         for (purpose, option) in
             [("ssh_key", "-o IdentitiesOnly=yes -i "), ("known_hosts", "-o UserKnownHostsFile=")]
         {
             if let Some(secret) = find(purpose) {
                 // OpenSSH rejects keys with Windows line endings, or without a final newline.
-                let text = format!("{}\n", decode_text(secret).replace('\r', ""));
+                let text = format!("{}\n", read_secret(purpose, secret)?.replace('\r', ""));
                 let path = self.confinement.add_secret(text.as_bytes());
                 ssh = format!("{ssh} {option}{path}");
             }
         }
         self.options.push(format!("--option=sftp.command={ssh} -s {destination} sftp"));
+        Ok(())
     }
 
     /// Runs restic in `directory`, and returns its standard output. The process is ended if it makes no
@@ -190,9 +192,11 @@ async fn check_directory(path: &str) -> Result<()> {
     }
 }
 
-/// Returns the text of a secret without the byte order mark and the surrounding white space that editors add.
-fn decode_text(secret: &[u8]) -> String {
-    String::from_utf8_lossy(secret).trim_start_matches('\u{feff}').trim().to_owned()
+/// Returns the text of a secret without the surrounding white space that editors add.
+fn read_secret(purpose: &str, secret: &[u8]) -> Result<String> {
+    let text =
+        read_text(secret, MAX_TEXT_BYTES).map_err(|error| anyhow!("the secret for {purpose}: {error}"))?;
+    Ok(text.trim().to_owned())
 }
 
 /// Returns the last `MAX_MESSAGE_CHARS` characters of restic's errors as one line. Earlier lines are often

@@ -197,7 +197,8 @@ pub(super) async fn plan_undo(call: &Call, request: PlanUndoRequest) -> Result<U
     if risk.is_some() || !rollback.kept.is_empty() {
         let to = if matches!(subject, Subject::Stack(_)) { Some(to) } else { None };
         let advice = returns::advise_return(&state, subject.get_stack(), to);
-        plan.notes.extend(advice.map(|(text, _)| PlannedNote::note(NoteKind::Data, subject.get_stack(), text)));
+        plan.notes
+            .extend(advice.map(|(text, _)| PlannedNote::note(NoteKind::Data, subject.get_stack(), text)));
     }
     let (release, others) = list_others(&state, &rollback).filter(|_| !is_rolled_back).unwrap_or_default();
     Ok(UndoPlan {

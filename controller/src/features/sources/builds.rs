@@ -7,7 +7,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    io::Read,
     path::{Path, PathBuf},
     sync::Arc,
     time::SystemTime,
@@ -470,12 +469,7 @@ fn describe_unreadable(path: &Path, error: &std::io::Error) -> AttemptError {
 }
 
 fn read_text(checkout: &Checkout, path: &Path) -> std::io::Result<String> {
-    let mut text = String::new();
-    // With one more byte, the parser rejects a text that is too long.
-    std::fs::File::open(checkout.locate(path)?)?
-        .take(MAX_DOCKERFILE_SIZE as u64 + 1)
-        .read_to_string(&mut text)?;
-    Ok(text)
+    wharf_units::read_text(std::fs::File::open(checkout.locate(path)?)?, MAX_DOCKERFILE_SIZE)
 }
 
 /// Lists the files of a build context, without those that an ignore file excludes. Fails if one is in Git

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use wharf_files::{Durability, if_exists, write_atomically};
 use wharf_image::Digest;
 use wharf_image::formats::digest::{Hasher, Hashing};
+use wharf_units::{MAX_TEXT_BYTES, read_text};
 
 use super::{ContextManifest, Entry, EntryKind, MAX_FILES, ManifestError};
 use crate::ignore::IgnorePatterns;
@@ -89,7 +90,8 @@ pub fn read_ignore_patterns(context: &Path, dockerfile: &Path) -> Result<IgnoreP
     let mut specific_file = dockerfile.as_os_str().to_owned();
     specific_file.push(".dockerignore");
     for path in [PathBuf::from(specific_file), context.join(".dockerignore")] {
-        if let Some(text) = if_exists(fs::read_to_string(&path)).map_err(read_error(&path))? {
+        let text = File::open(&path).and_then(|file| read_text(file, MAX_TEXT_BYTES));
+        if let Some(text) = if_exists(text).map_err(read_error(&path))? {
             return IgnorePatterns::parse(&text).map_err(|error| anyhow!("{}: {error:#}", path.display()));
         }
     }

@@ -3,6 +3,7 @@
 
 use super::error::{DockerfileError, DockerfileResult};
 use super::words;
+use wharf_units::read_text;
 
 /// Largest size of a Dockerfile in bytes.
 pub const MAX_DOCKERFILE_SIZE: usize = 1 << 20;
@@ -44,17 +45,13 @@ pub(crate) struct DockerfileText {
 
 /// Splits the text of a Dockerfile into its instructions, without parsing their arguments.
 pub(crate) fn split_instructions(text: &str) -> DockerfileResult<DockerfileText> {
-    if text.len() > MAX_DOCKERFILE_SIZE {
-        let message =
-            format!("the Dockerfile has {} bytes, at most {MAX_DOCKERFILE_SIZE} are allowed", text.len());
-        return Err(DockerfileError::new(1, message));
-    }
+    // The text of a request may still begin with a byte order mark.
+    let text = read_text(text.as_bytes(), MAX_DOCKERFILE_SIZE)
+        .map_err(|error| DockerfileError::new(1, format!("cannot read the Dockerfile: {error}")))?;
     if let Some(at) = text.find('\0') {
         let line = text[..at].matches('\n').count() + 1;
         return Err(DockerfileError::new(line, "unexpected NUL byte: this is probably not a Dockerfile"));
     }
-    // Skip a byte order mark.
-    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let lines: Vec<&str> = text.lines().collect();
     let mut source = DockerfileText { escape: '\\', lines: Vec::new(), notes: Vec::new() };
     // Index of the first line that is not read yet.

@@ -16,7 +16,8 @@ use std::{
     path::{Path, PathBuf},
 };
 use wharf_cluster::model::{FileKind, StackSpec};
-use wharf_compose::{Diagnostics, LoadInput, Loaded, Project, ProjectFiles, convert, encoding};
+use wharf_compose::{Diagnostics, LoadInput, Loaded, Project, ProjectFiles, convert};
+use wharf_units::read_text;
 
 /// Number of bytes that are read from a file. The Compose parser rejects files of this size.
 const MAX_FILE_BYTES: u64 = (4 << 20) + 1;
@@ -172,8 +173,9 @@ impl<'a> Loader<'a> {
         text_paths: &BTreeSet<PathBuf>,
     ) -> BTreeMap<String, String> {
         // Candidates are the variables whose names occur in the files, and Compose's own settings.
+        let contents = text_paths.iter().filter_map(|path| self.read(path).ok());
         let texts: Vec<String> =
-            text_paths.iter().filter_map(|path| encoding::decode(self.read(path).ok()?).ok()).collect();
+            contents.filter_map(|bytes| read_text(bytes.as_slice(), bytes.len()).ok()).collect();
         let is_separator = |c: char| !c.is_alphanumeric() && c != '_';
         let mut words: BTreeSet<&str> = texts.iter().flat_map(|text| text.split(is_separator)).collect();
         // A `~` in a path stands for `$HOME`.

@@ -5,7 +5,6 @@ use std::{io, path::Path};
 
 use ring::digest::{SHA256, digest};
 use wharf_client::project::StoredProject;
-use wharf_compose::encoding;
 
 /// Largest size of a text in bytes.
 pub(crate) const MAX_FILE_BYTES: usize = 1 << 20;
@@ -17,8 +16,8 @@ pub(super) fn normalize(text: &str) -> String {
 
 /// Returns the content of a file, unless it is missing, too large or no text.
 pub(crate) fn read_text(project: &StoredProject, path: &str) -> Option<String> {
-    let content = project.read_file(path).ok().filter(|content| content.len() <= MAX_FILE_BYTES)?;
-    encoding::decode(content).ok().filter(|text| !text.contains('\0'))
+    let content = project.read_file(path).ok()?;
+    wharf_units::read_text(content.as_slice(), MAX_FILE_BYTES).ok().filter(|text| !text.contains('\0'))
 }
 
 /// Changes a file, and keeps its style of line endings. If the text is unchanged, the file keeps all its

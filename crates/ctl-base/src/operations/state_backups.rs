@@ -10,19 +10,22 @@ use crate::{
     prompts::confirm,
 };
 use serde::Deserialize;
-use std::{collections::BTreeMap, fs, path::Path};
+use std::{collections::BTreeMap, fs::File, path::Path};
 use wharf_client::{
     ErrorKind,
     repository::{MIN_PASSWORD_CHARS, derive_key},
 };
 use wharf_identity::RepositoryKey;
 use wharf_proto::v1::{ActivateClusterRequest, SavedCopy};
+use wharf_units::{MAX_TEXT_BYTES, read_text};
 
 /// Derives the key of the repository from the password in a file. The password itself never leaves this
 /// machine.
 pub fn read_key(path: Option<&Path>) -> Result<RepositoryKey> {
     let path = path.ok_or_else(|| Failure::usage("the repository needs --password-file"))?;
-    let text = fs::read_to_string(path).map_err(Failure::of_file("read", path))?;
+    let text = File::open(path)
+        .and_then(|file| read_text(file, MAX_TEXT_BYTES))
+        .map_err(Failure::of_file("read", path))?;
     derive_key(&text).map_err(|error| match error.kind {
         ErrorKind::Invalid => Failure::usage(format!(
             "the password in {} has fewer than {MIN_PASSWORD_CHARS} characters; to create one: openssl rand -base64 24",

@@ -15,13 +15,14 @@ use futures::StreamExt;
 use prost::Message;
 use tonic::{Request, metadata::AsciiMetadataValue};
 use wharf_proto::v1::{ImageDetails, image_action::What, image_reply::Reply, server_frame::Frame};
+use wharf_units::parse_ignore_file;
 
 use super::{
     api::upload::{BytesMessage, upload_client::UploadClient},
     archive::NodeInput,
     export::Export,
     files::{Selection, Transfer},
-    grants, ignore,
+    grants,
     jobs::Job,
     options::{Attributes, BuildSource, Definition, Directory},
     output::{CacheExport, Output},
@@ -227,7 +228,7 @@ impl ClientFiles<'_> {
         let step = format!("[internal] load build definition from {name}");
         let (text, dockerfile_ignore) = self.progress.run(&step, loading).await?;
         self.excluded = match dockerfile_ignore {
-            Some(patterns) => ignore::parse(&patterns),
+            Some(patterns) => parse_ignore_file(&patterns),
             None => {
                 self.progress.run("[internal] load .dockerignore", self.load_ignore_file(context)).await?
             }
@@ -241,7 +242,7 @@ impl ClientFiles<'_> {
         let selection = Selection { directory: &directory.name, only: &only, ..Selection::default() };
         let transfer = Transfer::start(&self.client_of(directory).await?, &selection).await?;
         let text = transfer.read_texts(&[&only], MAX_TEXT_BYTES).await?.pop().flatten();
-        Ok(ignore::parse(&text.unwrap_or_default()))
+        Ok(parse_ignore_file(&text.unwrap_or_default()))
     }
 
     /// Sends the main context and the additional ones to the node.

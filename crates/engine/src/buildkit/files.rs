@@ -23,6 +23,7 @@ use tonic::{
     Request, Streaming,
     metadata::{AsciiMetadataKey, AsciiMetadataValue, MetadataMap},
 };
+use wharf_units::read_text;
 use wharf_units::resolve_in_root;
 
 use super::{
@@ -173,8 +174,8 @@ impl Transfer {
             while let Some(part) = self.next_part(position).await? {
                 text.extend_from_slice(&part);
             }
-            let text = String::from_utf8(text)
-                .map_err(|_| ApiError::invalid(format!("{path} is not valid UTF-8")))?;
+            let text = read_text(text.as_slice(), max_size as usize)
+                .map_err(|error| ApiError::invalid(format!("{path}: {error}")))?;
             texts.insert(position, text);
         }
         self.finish().await?;

@@ -8,6 +8,7 @@
 use std::net::IpAddr;
 
 use anyhow::{Result, bail, ensure};
+use wharf_units::{MAX_TEXT_BYTES, read_text};
 
 use super::{
     Declarations, LabelProblem, Middleware, ROUTE_LABEL, Receiver, Router, Tls, options::parse_port,
@@ -48,8 +49,8 @@ pub fn list_password_files(routes: &str) -> Vec<&str> {
 /// Returns the password in a file, without the byte order mark and line break that editors add. Returns
 /// `None` if no visitor could enter it.
 #[must_use]
-pub fn parse_password(file: &[u8]) -> Option<&str> {
-    let password = str::from_utf8(file).ok()?.trim_start_matches('\u{feff}').trim();
+pub fn parse_password(file: &[u8]) -> Option<String> {
+    let password = read_text(file, MAX_TEXT_BYTES).ok()?.trim().to_owned();
     (!password.is_empty() && !password.contains(char::is_control)).then_some(password)
 }
 

@@ -26,9 +26,10 @@ use wharf_identity::{
     AccessTextError, AccessToken, ClientContext, ClusterUrl, LoggedIn, LoginClient, OneTimeCode, Role,
 };
 use wharf_proto::v1::authenticate_request::Proof;
+use wharf_units::read_text;
 
 /// Longest input in bytes. Codes and tokens are much shorter.
-const MAX_INPUT_SIZE: u64 = 16 << 10;
+const MAX_INPUT_SIZE: usize = 16 << 10;
 
 /// Login that the user has asked for.
 struct Request {
@@ -154,7 +155,7 @@ async fn read_input(file: &Path) -> Result<String> {
         _ => Box::new(File::open(file).map_err(Failure::of_file("read", file))?),
     };
     // A separate thread reads, so that Ctrl+C is handled.
-    let text = tokio::task::spawn_blocking(|| std::io::read_to_string(input.take(MAX_INPUT_SIZE))).await;
+    let text = tokio::task::spawn_blocking(|| read_text(input, MAX_INPUT_SIZE)).await;
     text.map_err(|error| Failure::failed(error.to_string()))?
         .map_err(|error| Failure::failed(format!("cannot read the code: {error}")))
 }

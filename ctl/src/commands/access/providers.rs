@@ -110,7 +110,7 @@ fn apply_settings(current: Provider, settings: ProviderSettings) -> Result<Provi
     let ca_pem = match settings.ca_file {
         None => current.ca_pem,
         Some(file) => {
-            let pem = std::fs::read_to_string(&file).map_err(Failure::of_file("read", &file))?;
+            let pem = crate::stored_files::read_text(&file)?;
             if pem.contains("PRIVATE KEY") {
                 return Err(Failure::usage(format!(
                     "{} contains a private key, and would become public; give only certificates",

@@ -97,7 +97,8 @@ fn read_file(path: &Path, text: &str) -> anyhow::Result<Labels> {
 /// Traefik's container, so a file of the same name in the directory of `config_file` is tried first.
 fn read_beside(config_file: &Path, named: &str) -> anyhow::Result<String> {
     let beside = config_file.with_file_name(Path::new(named).file_name().unwrap_or_default());
-    std::fs::read_to_string(&beside)
-        .or_else(|_| std::fs::read_to_string(named))
+    std::fs::File::open(&beside)
+        .or_else(|_| std::fs::File::open(named))
+        .and_then(|file| wharf_units::read_text(file, wharf_units::MAX_TEXT_BYTES))
         .map_err(|error| anyhow!("cannot read {named}: {error}; copy it to {}", beside.display()))
 }

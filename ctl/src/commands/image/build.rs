@@ -25,6 +25,7 @@ use std::{
 };
 use wharf_build::settings::CacheMode;
 use wharf_compose::Build;
+use wharf_units::read_text;
 
 /// Maximum size of a secret in bytes.
 const MAX_SECRET_BYTES: u64 = 512 << 10;
@@ -136,11 +137,8 @@ fn build_definition(args: &BuildImage) -> Result<Build> {
 }
 
 fn read_stdin() -> Result<String> {
-    let mut text = String::new();
-    // One more byte is read, so that the parser rejects a text that is too long.
-    let limit = wharf_build::dockerfile::MAX_DOCKERFILE_SIZE as u64 + 1;
-    std::io::stdin().lock().take(limit).read_to_string(&mut text)?;
-    Ok(text)
+    read_text(std::io::stdin().lock(), wharf_build::dockerfile::MAX_DOCKERFILE_SIZE)
+        .map_err(|error| Failure::failed(format!("cannot read the Dockerfile from standard input: {error}")))
 }
 
 /// Meaning of an argument `NAME` without `=VALUE`.

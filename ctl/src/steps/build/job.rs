@@ -21,6 +21,7 @@ use wharf_build::{
     wire::{BuildRequest, ImageOutput},
 };
 use wharf_image::{Digest, ImageName, Platform};
+use wharf_units::read_text;
 
 /// Destination of the build result.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -177,7 +178,9 @@ impl Job {
         let (text, name) = match &self.dockerfile {
             Dockerfile::Text { text, name } => (text.clone(), name.clone()),
             Dockerfile::File(path) => {
-                let text = std::fs::read_to_string(path).map_err(Failure::of_file("read", path))?;
+                let text = std::fs::File::open(path)
+                    .and_then(|file| read_text(file, dockerfile::MAX_DOCKERFILE_SIZE))
+                    .map_err(Failure::of_file("read", path))?;
                 (text, path.display().to_string())
             }
         };

@@ -14,6 +14,7 @@ use wharf_build::ignore::IgnorePatterns;
 use wharf_image::open_in_root;
 use wharf_image::rootfs::file_copy::{NameMapping, Ownership, Root, unpack};
 use wharf_proto::v1::BuildImage;
+use wharf_units::{MAX_TEXT_BYTES, read_text};
 
 use super::super::super::frames::ClientFrames;
 use super::super::Action;
@@ -21,8 +22,6 @@ use crate::images::{ImageResult, UserImageError};
 
 /// Name of the Dockerfile if the client sends none.
 const DOCKERFILE: &str = "Dockerfile";
-/// Maximum size of `.dockerignore` in bytes.
-const MAX_IGNORE_BYTES: usize = 1 << 20;
 
 /// Build context of a client.
 pub(super) struct Context {
@@ -83,7 +82,7 @@ fn read_context(directory: &Path, dockerfile: &str, store: &FileStore) -> ImageR
     let text = read_file(directory, dockerfile, dockerfile::MAX_DOCKERFILE_SIZE)?.ok_or_else(|| {
         UserImageError::invalid(format!("Cannot locate specified Dockerfile: {dockerfile}"))
     })?;
-    let ignore = match read_file(directory, ".dockerignore", MAX_IGNORE_BYTES)? {
+    let ignore = match read_file(directory, ".dockerignore", MAX_TEXT_BYTES)? {
         Some(text) => IgnorePatterns::parse(&text)
             .map_err(|error| UserImageError::invalid(format!(".dockerignore: {error}")))?,
         None => IgnorePatterns::default(),
@@ -124,13 +123,7 @@ fn read_file(directory: &Path, path: &str, limit: usize) -> ImageResult<Option<S
         Err(Errno::NOENT | Errno::NOTDIR) => return Ok(None),
         Err(error) => return Err(failed(&error)),
     };
-    let mut text = String::new();
-    // One more byte is read, so that a file that is too long is detected instead of being truncated.
-    file.take(limit as u64 + 1).read_to_string(&mut text).map_err(|error| failed(&error))?;
-    if text.len() > limit {
-        return Err(failed(&format!("the file has more than {limit} bytes")));
-    }
-    Ok(Some(text))
+    read_text(file, limit).map(Some).map_err(|error| failed(&error))
 }
 
 #[cfg(test)]

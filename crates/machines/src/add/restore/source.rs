@@ -8,12 +8,13 @@ use crate::{
     shell::Shell,
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
-use std::{fs, path::Path};
+use std::{fs::File, path::Path};
 use wharf_cluster::backup::{
     REGISTRY_TAG, Repository, STATE_FILE, STATE_TAG, Section, reports_missing_repository,
 };
 use wharf_identity::RepositoryKey;
 use wharf_proto::v1::SavedCopy;
+use wharf_units::{MAX_TEXT_BYTES, read_text};
 
 /// Purposes of the secrets, in the order in which `with_repository` of `restore.sh` takes them.
 const PURPOSES: [&str; 4] = ["access_key", "secret_key", "ssh_key", "known_hosts"];
@@ -42,8 +43,10 @@ impl Source {
                     PURPOSES.join(", ")
                 )));
             };
-            let text = fs::read_to_string(path).map_err(Failure::of_file("read", Path::new(path)))?;
-            secrets[position] = text.trim_start_matches('\u{feff}').trim().replace('\r', "");
+            let text = File::open(path)
+                .and_then(|file| read_text(file, MAX_TEXT_BYTES))
+                .map_err(Failure::of_file("read", Path::new(path)))?;
+            secrets[position] = text.trim().replace('\r', "");
         }
         let key = read_key(args.password_file.as_deref())?;
         Ok(Source { location: location.to_owned(), server, key, secrets })
