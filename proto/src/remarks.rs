@@ -1,8 +1,8 @@
 //! Notes of plans, and their arrangement: what can harm comes first, and equal things are said once. The
 //! terminal and the console show the same remarks.
 //!
-//! Notes are about many things of one kind if they have the same explanation, as in "./data is in volume x.
-//! All tasks that use it run on its node". They become one remark, which has the explanation once.
+//! Notes are about many things of one kind if they have the same explanation, as in "./data is uploaded
+//! once. Later changes do not reach it". They become one remark, which has the explanation once.
 
 use crate::{
     legacy_differences::split_note,

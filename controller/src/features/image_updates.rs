@@ -26,7 +26,7 @@ use crate::{
     access::{Requester, audit},
     core::{Core, propose::WriteError},
     features::{
-        plans::{Change, ImageReader, NodeImages, plan_change},
+        plans::{Change, ImageReader, NodeImages, list_major_upgrades, plan_change},
         registry_lookup::choose_nodes,
         volume_jobs,
     },
@@ -36,7 +36,7 @@ use check::{AnswerCache, Check};
 use wharf_cluster::{
     access::Rights,
     command::Command,
-    data_effects::{DeclaredVolumes, apply_command, list_images_to_read},
+    data_effects::{DeclaredVolumes, apply_command, list_data_effects, list_images_to_read},
     image_updates::{
         create_update, find_data_obstacle, find_due_image, is_check_due, list_volumes_to_back_up,
     },
@@ -215,7 +215,9 @@ impl Job {
                 declared.insert(image, paths);
             }
         }
-        find_data_obstacle(&state, &after, stack, &declared)
+        let effects = list_data_effects(&state, &after, stack, &declared);
+        let effects = [list_major_upgrades(&reader, &effects).await, effects].concat();
+        find_data_obstacle(&state, &effects, stack, &declared)
     }
 
     /// Makes the plan of an update, and returns its remarks as one line, the most harmful first.

@@ -13,15 +13,16 @@
 //! * `points`: the restore point of a release, and what a return with the data does
 //! * `unmentioned`: services of inactive profiles, files and variables that are left out, and other projects
 //!   of one name; `protections`: what a service must not lose with them
-//! * `notes`: notes that need more than the simulation; `image_volumes`, `image_versions`,
-//!   `major_versions`: those that need the image
+//! * `major_versions`: the effect of a new major version of a database
+//! * `notes`: notes that need more than the simulation
+//! * `image_reader`: facts about images; `image_versions`: the builds behind a tag that has moved
 //!
 //! Only an [`ImageReader`] does I/O, so the plans also run without a controller.
 
 mod change;
 mod effects;
+mod image_reader;
 mod image_versions;
-mod image_volumes;
 pub(crate) mod legacy_clients;
 mod major_versions;
 mod notes;
@@ -32,8 +33,9 @@ mod unmentioned;
 
 pub use change::Change;
 pub use effects::{check_losses, check_plan, describe_data_effects, needs_consent};
-pub use image_volumes::ImageReader;
-pub(crate) use image_volumes::NodeImages;
+pub use image_reader::ImageReader;
+pub(crate) use image_reader::NodeImages;
+pub(crate) use major_versions::list_major_upgrades;
 pub use requests::{StackApplication, prepare_application};
 
 use tokio::sync::oneshot;
@@ -112,11 +114,8 @@ pub async fn plan_stack(
     plan.notes.extend(notes);
     if let Some(intent) = &request.intent {
         plan.notes.extend(notes::describe_default_restarts(state, &spec, intent, &amendments));
-    } else {
-        // A client of feature level 8 would add its own notes about these images.
-        plan.new_images.clear();
     }
-    // Such a client also amends the spec itself, with these images.
+    // A client of feature level 8 amends the spec itself, with these images.
     plan.images_to_keep = list_data_images(state, &spec);
     if request.intent.is_none() && has_whole_spec {
         let warnings = legacy_clients::warn_of_data_images(&spec.name, &plan);
@@ -193,17 +192,13 @@ async fn create_plan(
         points::add_to_plan(state, &spec.name, &command, &mut plan);
         let placements = preview.placements.iter().map(|task| (&task.service, task.slot, task.node));
         add_node_effects(state, &spec, placements, &mut data_effects);
-        Ok((plan, data_effects, image_volumes::list_new_images(state, &spec, &preview.new_images)))
+        Ok((plan, data_effects))
     });
     let simulated = simulated
         .await
         .ok_or_else(|| Status::internal("the plan failed; see the logs of the controllers"))?;
-    let (mut plan, data_effects, new_images) =
-        simulated.map_err(|error| requester.confine_error(state, error))?;
-    plan.notes.extend(image_volumes::describe_new_volumes(images, &new_images).await);
+    let (mut plan, data_effects) = simulated.map_err(|error| requester.confine_error(state, error))?;
     image_versions::name_builds(images, &moved_tags, &mut plan.changes).await;
-    let major_versions = major_versions::list_warnings(images, &data_effects).await;
-    plan.notes.splice(..0, major_versions);
     effects::add_to_plan(state, requester.rights, &stack, data_effects, omission, &mut plan);
     plan.notes.splice(..0, deleted);
     Ok(plan)

@@ -13,6 +13,7 @@
 //! * `elsewhere`: data under another stack's name, or on another node
 //! * `ownerless`: found or restored volumes that no service gets
 //! * `adopted_files`: data that an adopted container has outside of its mounts
+//! * `project_copies`: the volume of a project's path, mounted at the wrong level
 //! * `text`: the words for an effect
 
 mod adopted_files;
@@ -22,6 +23,7 @@ mod copies;
 mod earlier_images;
 mod elsewhere;
 mod ownerless;
+mod project_copies;
 mod successors;
 mod text;
 mod uses;
@@ -33,6 +35,7 @@ pub use elsewhere::add_node_effects;
 
 use crate::{
     command::{Command, Envelope},
+    databases::MajorUpgrade,
     model::{DataId, ServiceName},
     state::{Rejection, State},
 };
@@ -73,6 +76,10 @@ pub enum EffectKind {
     VolumeCovers { target: Arc<str> },
     /// A new mount hides a path within the data. It has `cover`, or nothing that outlives the task.
     MountCovers { target: Arc<str>, cover: Option<DataId> },
+    /// The whole copy of a project's path is mounted, whose files are in a subdirectory.
+    AboveFiles { target: Arc<str> },
+    /// A new major version of a database starts on the data. Only a reader of images can find this effect.
+    MajorVersion(MajorUpgrade),
     /// The path gets other data, or none that outlives the task.
     OtherData { target: Arc<str>, replacement: Option<DataId> },
     /// The data is mounted at `new_target` instead, where the program may not look.
@@ -146,6 +153,7 @@ pub fn list_data_effects(
     let comparison = Comparison::new(before, after, stack, declared);
     let mut effects = contents::list_effects(&comparison);
     effects.extend(adopted_files::list_effects(&comparison));
+    effects.extend(project_copies::list_effects(&comparison));
     effects.extend(writers::list_effects(&comparison));
     effects.extend(copies::list_effects(&comparison));
     effects.extend(elsewhere::list_other_stacks(&comparison));

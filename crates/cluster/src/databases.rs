@@ -1,6 +1,8 @@
 //! Recognizes well-known databases, and their new major versions. Such a version refuses the earlier data, or
 //! converts it for good.
 
+use std::fmt;
+
 use crate::{
     model::{ContainerSpec, ImageParts, find_program},
     versions::Version,
@@ -98,10 +100,37 @@ pub fn hides_major_version(image: &str) -> bool {
     })
 }
 
-/// Returns a warning if the second image is a higher major version of the database in the first. Each comes
+/// Step from one major version of a database to a higher one.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct MajorUpgrade {
+    /// Name of the database; `None` for PostgreSQL, which never reads the data of another major version.
+    program: Option<String>,
+    before: String,
+    after: String,
+}
+
+impl fmt::Display for MajorUpgrade {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let MajorUpgrade { program, before, after } = self;
+        match program {
+            None => write!(
+                f,
+                "PostgreSQL {after} is a new major version, and cannot use the data of {before}; stay at {before}, or \
+                 move the data with pg_dumpall or pg_upgrade"
+            ),
+            Some(program) => write!(
+                f,
+                "{program} {after} is a new major version, and may refuse the data of {before}, or convert it for \
+                 good; read its notes on upgrading, and make a backup first"
+            ),
+        }
+    }
+}
+
+/// Returns the step if the second image is a higher major version of the database in the first. Each comes
 /// with the version that it names for itself, which may be empty.
 #[must_use]
-pub fn describe_major_upgrade(images: [(&str, &str); 2]) -> Option<String> {
+pub fn find_major_upgrade(images: [(&str, &str); 2]) -> Option<MajorUpgrade> {
     let program = find_program(images[1].0);
     let numbering = find_numbering(images[1].0).filter(|own| find_numbering(images[0].0) == Some(*own))?;
     if numbering != Numbering::Postgres && find_program(images[0].0) != program {
@@ -119,14 +148,6 @@ pub fn describe_major_upgrade(images: [(&str, &str); 2]) -> Option<String> {
     }
     let [before, after] =
         [before, after].map(|numbers| Vec::from_iter(numbers.iter().map(u64::to_string)).join("."));
-    Some(match numbering {
-        Numbering::Postgres | Numbering::PostgresExtension => format!(
-            "PostgreSQL {after} is a new major version, and cannot use the data of {before}; stay at {before}, or \
-             move the data with pg_dumpall or pg_upgrade"
-        ),
-        Numbering::Leading(_) => format!(
-            "{program} {after} is a new major version, and may refuse the data of {before}, or convert it for \
-             good; read its notes on upgrading, and make a backup first"
-        ),
-    })
+    let program = matches!(numbering, Numbering::Leading(_)).then(|| program.to_owned());
+    Some(MajorUpgrade { program, before, after })
 }

@@ -23,7 +23,7 @@ mod kept_images;
 mod named_versions;
 mod outdated;
 
-pub use crate::databases::{describe_major_upgrade, hides_major_version};
+pub use crate::databases::{MajorUpgrade, find_major_upgrade, hides_major_version};
 pub use advice::Advice;
 pub use choice::{ImageVariant, Question, RegistryAnswers, Variants, choose_images, list_platforms};
 pub use kept_images::keep_followed_images;
@@ -33,7 +33,7 @@ pub use outdated::{HigherTag, Restriction, choose_higher_tags, find_restriction,
 use crate::{
     access::{Refusal, are_updates_guarded},
     command::Command,
-    data_effects::{DeclaredVolumes, EffectKind, list_data_effects},
+    data_effects::{DataEffect, DeclaredVolumes, EffectKind},
     handlers::check_as_authors,
     ids::Timestamp,
     level::Level,
@@ -195,15 +195,15 @@ pub fn create_update(state: &State, service: &Service, image: &str) -> Result<Co
 }
 
 /// Returns the result that stops an update of `stack` which does more to data than give it the new image.
-/// `after` is the state with the update, and `declared` has the images that could be read.
+/// `effects` are those of the update, and `declared` has the images that could be read.
 #[must_use]
 pub fn find_data_obstacle(
     state: &State,
-    after: &State,
+    effects: &[DataEffect],
     stack: &str,
     declared: &DeclaredVolumes,
 ) -> Option<ImageCheckResult> {
-    let reason = list_data_effects(state, after, stack, declared).into_iter().find_map(|effect| {
+    let reason = effects.iter().find_map(|effect| {
         let service = &effect.service;
         if let EffectKind::AnotherImage { after: image, .. } = &effect.kind
             && effect.is_shown_by_file

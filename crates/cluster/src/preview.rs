@@ -17,7 +17,6 @@ mod notes;
 mod opened_routes;
 mod outages;
 mod preempted;
-mod project_copies;
 mod scale_down;
 mod simulation;
 mod sleepers;
@@ -34,7 +33,6 @@ pub use drain_plan::{DrainPlan, DrainedTask, Fate, PlannedMove, plan_drain};
 pub use listing::list_settings;
 pub use node_loss::{LostTask, NodeLoss, plan_node_loss};
 pub use note::{Note, NoteKind, Severity};
-pub use notes::describe_image_volume;
 pub use opened_routes::describe_opened_routes;
 pub use outages::{Outage, OutageCause, list_outages};
 pub use preempted::{PreemptedTask, list_preempted};
@@ -75,8 +73,6 @@ pub struct Preview {
     pub preempted: Vec<PreemptedTask>,
     /// Notes for users, the most harmful first.
     pub notes: Vec<Note>,
-    /// Services with a new image, which would be bound to their node by a `VOLUME` of that image.
-    pub new_images: Vec<ServiceName>,
     /// Services whose tasks are replaced, because a volume gets or loses its standby.
     pub standby_restarts: Vec<ServiceName>,
 }
@@ -190,16 +186,12 @@ fn compare_states(state: &State, after: &State, spec: &StackSpec, events: &[Even
         preview.notes.extend(notes::create_notes(state, after, service, !planned.is_empty()));
         preview.placements.extend(planned);
         preview.unplaced.extend(list_unplaced(after, service));
-        if notes::may_get_image_volume(state, after, service) {
-            preview.new_images.push(service.name.clone());
-        }
         if standbys::restarts_tasks(state, after, service) {
             preview.standby_restarts.push(service.name.clone());
         }
     }
     preview.notes.extend(scale_down::create_notes(state, events));
     preview.notes.extend(notes::create_stack_notes(state, after, spec));
-    preview.notes.extend(project_copies::create_warnings(state, spec));
     preview.notes.sort_by_key(|note| note.severity);
     preview
 }

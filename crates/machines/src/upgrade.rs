@@ -63,7 +63,7 @@ pub async fn upgrade(client: &Client, args: &Upgrade, cluster: &dyn ClusterSteps
         .max()
         .unwrap_or_default()
         .to_string();
-    print_plan(&restarting, !finishing.is_empty(), &members, args)?;
+    print_plan(&restarting, !finishing.is_empty(), args)?;
     if args.dry_run {
         return Ok(());
     }
@@ -193,7 +193,7 @@ async fn plan_step(machine: Machine, release: &Release) -> Result<Step> {
     Ok(Step { machine, package, work })
 }
 
-fn print_plan(restarting: &[&Step], finishes: bool, members: &Members, args: &Upgrade) -> Result<()> {
+fn print_plan(restarting: &[&Step], finishes: bool, args: &Upgrade) -> Result<()> {
     print_line(&format!("back up the cluster in {}", args.backup_dir.display()))?;
     for Step { machine: Machine { shell, facts }, package, work } in restarting {
         // The registry is only restarted in the last step.
@@ -213,11 +213,6 @@ fn print_plan(restarting: &[&Step], finishes: bool, members: &Members, args: &Up
         print_line(
             "finish: restart each controller so that the feature level can rise, and the registries; then there is no way back",
         )?;
-    }
-    if members.count_voters() < 3 {
-        eprintln!(
-            "warning: with fewer than three controllers, the cluster accepts no changes while one restarts; containers continue"
-        );
     }
     Ok(())
 }

@@ -7,7 +7,8 @@ use wharf_cluster::{
     access::find_volume_owner,
     backup::find_default_start,
     ids::Timestamp,
-    model,
+    level::Level,
+    model::{self, DefaultBackups},
     notices::{UnsavedData, describe_ended_backups, list_unsaved_data},
     state::State,
     timetable::Timetable,
@@ -135,6 +136,23 @@ pub fn find_unsaved_data_problems(state: &State) -> Vec<Problem> {
         problems.push(Problem { stack, ..problem });
     }
     problems
+}
+
+/// Returns the problem of a repository that is older than the nightly backups, until an admin decides. They
+/// do not begin unasked, because they need space in the repository.
+#[must_use]
+pub fn find_undecided_backups(state: &State) -> Option<Problem> {
+    let is_undecided = state.cluster_repository()?.default_backups == DefaultBackups::Undecided;
+    (is_undecided && state.level() >= Level::DEFAULT_BACKUPS).then(|| {
+        let title = "Volumes get no nightly backups".to_owned();
+        let reason =
+            "The cluster's repository is older than these backups, and no admin has decided about them";
+        let remedies = vec![
+            advise("To turn them on:", &["backup", "--volumes", "nightly"]),
+            advise("To decline them:", &["backup", "--volumes", "off"]),
+        ];
+        create_problem(Kind::NightlyBackupsOff, "cluster", Severity::Warning, title, reason, remedies)
+    })
 }
 
 pub(crate) fn describe_last_backup(time: Option<Timestamp>, now: Timestamp) -> String {

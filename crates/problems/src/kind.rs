@@ -90,6 +90,7 @@ define_kinds! {
     FailedOver: "failed-over", Volume;
     FailoverWaiting: "failover-waiting", Volume;
     StateBackupFailing: "state-backup-failing", Controller;
+    NightlyBackupsOff: "nightly-backups-off", Controller;
     RepositoryUnusable: "repository-unusable", Node;
     DataSplit: "data-split", Volume;
     FileConflict: "file-conflict", Volume;

@@ -11,7 +11,7 @@ use wharf_proto::v1::{Notice, Remedy};
 
 use crate::{
     adoption_notices::list_adoption_notices,
-    backup_notices::list_repository_notices,
+    backup_notices::find_repository_notice,
     problem::{advise, advise_constant},
     task_notices::list_task_notices,
 };
@@ -46,7 +46,7 @@ pub fn list_notices(state: &State, rights: &Rights, stack: &str) -> Vec<Notice> 
     };
     let of_data = notices::list_notices(state, rights, stack).into_iter().map(convert);
     let is_whole_cluster = rights.is_admin() && stack.is_empty();
-    let of_repository = if is_whole_cluster { list_repository_notices(state) } else { Vec::new() };
+    let of_repository = if is_whole_cluster { find_repository_notice(state) } else { None };
     let of_adoptions = if rights.is_admin() { list_adoption_notices(state, stack) } else { Vec::new() };
     list_task_notices(state, rights, stack)
         .into_iter()

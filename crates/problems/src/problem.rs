@@ -160,7 +160,12 @@ pub fn may_read(rights: &Rights, problem: &Problem) -> bool {
     match problem.stack.as_str() {
         "" if matches!(
             problem.kind(),
-            Some(Kind::TargetFailing | Kind::StateBackupFailing | Kind::RepositoryUnusable)
+            Some(
+                Kind::TargetFailing
+                    | Kind::StateBackupFailing
+                    | Kind::NightlyBackupsOff
+                    | Kind::RepositoryUnusable
+            )
         ) =>
         {
             rights.is_admin()

@@ -1,12 +1,13 @@
 //! Notices about tasks that do not work, although nothing has failed. A pause is a person's choice, like a
 //! stop, but everything else shows such a task as running. After a boot, a start may take a minute before it
-//! is a problem.
+//! is a problem. A new image that waits is no problem either, but may be the fix that a user expects.
 
 use std::sync::Arc;
 
 use wharf_cluster::{
     access::{Action, Rights},
-    model::{Service, StopReason, Task},
+    image_updates::{Stage, assess},
+    model::{Service, StopReason, Task, strip_digest},
     state::State,
 };
 use wharf_proto::v1::Notice;
@@ -27,6 +28,7 @@ pub(crate) fn list_task_notices(state: &State, rights: &Rights, stack: &str) -> 
         let owner = &*service.name.stack;
         if (stack.is_empty() || owner == stack) && rights.allows(Action::Read, owner) {
             notices.extend(find_pause(state, rights, service).or_else(|| find_open_boot(state, service)));
+            notices.extend(find_waiting_image(state, service));
         }
     }
     notices
@@ -57,6 +59,22 @@ fn find_open_boot(state: &State, service: &Service) -> Option<Notice> {
         stack: service.name.stack.to_string(),
         text: format!("{} has tasks that ended with their machine, and do not run again yet", service.name),
         remedies: vec![advise("For details:", &["describe", &service.name.to_string()])],
+        ..Notice::default()
+    })
+}
+
+fn find_waiting_image(state: &State, service: &Service) -> Option<Notice> {
+    let update = assess(state, service, state.now()).filter(|update| update.stage == Stage::Waiting)?;
+    let name = service.name.to_string();
+    Some(Notice {
+        kind: "image-waiting".to_owned(),
+        stack: service.name.stack.to_string(),
+        text: format!(
+            "{name} has yet to get the new image {}: {}",
+            strip_digest(&update.image),
+            update.message
+        ),
+        remedies: vec![advise("For details:", &["describe", &name])],
         ..Notice::default()
     })
 }

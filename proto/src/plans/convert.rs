@@ -45,7 +45,6 @@ pub fn convert_preview(state: &State, spec: &StackSpec, preview: &Preview) -> Pl
         placements: preview.placements.iter().map(convert_placement).collect(),
         unplaced: unplaced.collect(),
         notes: notes.map(PlannedNote::from).collect(),
-        new_images: preview.new_images.iter().map(ToString::to_string).collect(),
         standby_restarts: preview.standby_restarts.iter().map(ToString::to_string).collect(),
         ..PlanStackResponse::default()
     }

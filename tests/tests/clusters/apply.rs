@@ -67,6 +67,8 @@ fn apply_fails_if_a_service_fails() {
         apply_err(&cluster, &crashing("spent", 3, policy), &words);
         assert!(start.elapsed() < Duration::from_secs(60), "{:?}", start.elapsed());
     }
+    let spent = cluster.write_file("spent.yaml", &crashing("spent", 3, policy));
+    cluster.wait_for_output(&format!("plan -f {spent}"), &["~ restart"]);
 
     // No node matches the constraints of a global service.
     let nowhere = ", deploy: {mode: global, placement: {constraints: ['node.labels.disk == ssd']}}";

@@ -65,9 +65,7 @@ fn find_index(node: &str) -> usize {
 fn the_data_at_a_path_of_the_image_belongs_to_its_slot() {
     let mut cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::default() });
     let image = build_image(&cluster);
-    let plan = cluster.apply(&create_stack(&image, 1, ""));
-    let words = Vec::from_iter(plan.split_whitespace()).join(" ");
-    assert!(words.contains("its image declares a volume at /srv/db"), "{plan}");
+    cluster.apply(&create_stack(&image, 1, ""));
     check_older_agent(&mut cluster);
     check_crash(&cluster);
     check_update(&cluster, &image);

@@ -76,7 +76,7 @@ fn run_on_node(project: &Project<'_>, args: &[&str]) -> String {
 fn check_plans(inbox: &Project<'_>) {
     let cluster = inbox.cluster;
     let plan = cluster.run_ok(&["plan", "-f", &inbox.file()]);
-    assert!(plan.contains("It is a copy") && !plan.contains("in place"), "{plan}");
+    assert!(plan.contains("as a copy") && !plan.contains("in place"), "{plan}");
 
     let context = cluster.path("anna.json");
     cluster.run_ok(&["user", "add", "anna", "--role", "deploy:inbox", "--context-file", &context]);

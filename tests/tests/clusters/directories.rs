@@ -493,7 +493,7 @@ fn check_unwritten_files(cluster: &Cluster, site: &Project<'_>) {
     for (path, text) in [("compose.yaml", SITE), ("nginx.conf", NGINX), ("public/index.html", "hello")] {
         site.write(path, text);
     }
-    assert_contains(&site.apply(&[]), &["with :ro, they can spread"]);
+    assert_contains(&site.apply(&[]), &["is in volume site_dir."]);
     assert_eq!(list_nodes(cluster, "site/web").len(), 1);
     let read_tag = |task| run_when_ready(cluster, task, "wget -SO- http://127.0.0.1:8080/ 2>&1 | grep ETag");
     assert_eq!(read_tag("site/web.1"), read_tag("site/web.2"));

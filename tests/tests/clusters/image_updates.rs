@@ -124,6 +124,13 @@ fn services_follow_new_images() {
     let audit = cluster.run_line("audit");
     assert_eq!(audit.lines().filter(|line| line.contains("service.update-image")).count(), 3, "{audit}");
     assert_eq!(cluster.events().iter().filter(|event| event.action == "image updated").count(), 3);
+
+    cluster.apply(&create_stack(&cluster).replace("{interval: 1s}", "{interval: 1s, min_age: 1h}"));
+    import_busybox(&cluster, "three");
+    publish(&cluster, "three", "web:stable");
+    let read_status = || cluster.read_status("shop -o json");
+    let status = wait_until("the image waits", 120, read_status, |status| status.contains("image-waiting"));
+    assert!(status.contains("it is old enough at"), "{status}");
 }
 
 /// Also shows that checks are no pulls, while each service has one per second. Only the new and the running
@@ -163,7 +170,9 @@ fn a_failed_update_of_a_database_names_its_point_or_its_backup_before_the_earlie
     cluster.run_line("exec shop/db touch /data/rows");
     // The node reports a first write after some seconds.
     let image = format!("{}/busybox", cluster.registry_address());
-    cluster.wait_for_output(&format!("update shop/db --image {image}:bad --plan"), &["restore point"]);
+    let edited = cluster.write_file("edited.yaml", &stack.replace("/db:1.0-ls9", "/busybox:bad"));
+    let plan = || cluster.read_json(&["plan", "-f", &edited]);
+    wait_until("the update would take a point", 120, plan, |plan| !plan["point"].is_null());
 
     // Within this time the failure is certain to be seen, and no client is admitted before.
     cluster.apply(&stack.replace("update_config: {monitor: 1s}", "update_config: {monitor: 10m}"));

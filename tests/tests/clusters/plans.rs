@@ -6,8 +6,8 @@ use std::{fs, path::Path};
 
 use wharf_tests::{Cluster, GitServer, Options, Process, import_busybox, wait_for, wait_until};
 
-/// Note that only the image can tell, and that only `wharf apply` used to show.
-const NOTE: &str = "its image declares a volume at /srv/db";
+/// Note that each update and each undo of [`create_noted_stack`] has.
+const NOTE: &str = "although the order is start-first: max_replicas_per_node is 1";
 
 fn create_stack(name: &str, image: &str, keys: &str) -> String {
     format!(
@@ -22,6 +22,12 @@ services:
     {keys}
 "
     )
+}
+
+fn create_noted_stack(name: &str, image: &str, keys: &str) -> String {
+    let settings =
+        "order: start-first}, rollback_config: {order: start-first}, placement: {max_replicas_per_node: 1}";
+    create_stack(name, image, keys).replace("monitor: 1s}", &format!("monitor: 1s, {settings}"))
 }
 
 fn build_image_with_volume(cluster: &Cluster, base: &str, tag: &str, path: &str) -> String {
@@ -70,12 +76,12 @@ fn the_same_edit_has_the_same_plan_by_each_way_in() {
     let new = build_image_with_volume(&cluster, &old, "1", "/srv/db");
     let server = GitServer::start(&cluster);
     let repository = server.create("shop");
-    repository.commit(&[("compose.yaml", &create_stack("shop", &old, ""))]);
+    repository.commit(&[("compose.yaml", &create_noted_stack("shop", &old, ""))]);
     let (url, token) = (server.http_url("shop"), server.token_file());
     cluster.run_line(&format!("source add shop {url} --token-file {token} --interval 1s"));
     cluster.run_line("source set shop --needs-approval");
 
-    let edited = create_stack("shop", &new, "");
+    let edited = create_noted_stack("shop", &new, "");
     let file = cluster.write_file("edited.yaml", &edited);
     let plan = join_words(&cluster.run_ok(&["plan", "-f", &file]));
     assert!(plan.contains(NOTE), "{plan}");
@@ -110,7 +116,7 @@ fn the_same_edit_has_the_same_plan_by_each_way_in() {
 
     let followed = format!("{}/followed:stable", cluster.registry_address());
     cluster.run_ok(&["image", "tag", &old, &followed]);
-    cluster.apply(&create_stack("blog", &followed, "x-wharf-update: {interval: 1s}"));
+    cluster.apply(&create_noted_stack("blog", &followed, "x-wharf-update: {interval: 1s}"));
     cluster.run_ok(&["image", "tag", &new, &followed]);
     let read_audit = || cluster.run_line("audit -o json");
     wait_until("the audit log has the plan of the update", 120, read_audit, |log| log.contains(NOTE));
@@ -184,7 +190,7 @@ fn no_way_in_moves_the_volume_of_an_image_without_consent() {
 fn no_way_in_damages_the_data_of_a_database_without_consent() {
     let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
     let base = import_busybox(&cluster, "1");
-    let [old, new] = ["16", "17"].map(|tag| {
+    let [old, new, next] = ["16", "17", "18"].map(|tag| {
         let image = format!("{}/postgres:{tag}", cluster.registry_address());
         let dockerfile = format!("FROM {base}\nLABEL tag={tag}\n");
         let built = cluster.run_with_input(&["build", "-t", &image, "-"], dockerfile.as_bytes());
@@ -225,11 +231,18 @@ fn no_way_in_damages_the_data_of_a_database_without_consent() {
     let ask = |action: &str, field: &str| post_to_console(&cluster, action, &["name=shop/web", field]);
     expect_refusal(&ask("set-image", &format!("image={old}")), conversion);
     expect_refusal(&ask("scale", "replicas=2"), sharing);
-    let next = old.replace(":16", ":18");
-    cluster.run_ok(&["image", "tag", &old, &next]);
-    let asked = ask("set-image", &format!("image={next}"));
-    assert!(asked.contains("new major version") && asked.contains("Nothing was changed"), "{asked}");
+    let major = "new major version";
+    expect_refusal(&ask("set-image", &format!("image={next}")), major);
+    expect_refusal(&cluster.run_err(&["update", "shop/web", "--image", &next, "--yes"]).1, major);
+    let updated = cluster.docker().run(&["service", "update", "--quiet", "--image", &next, "shop_web"]);
+    expect_refusal(&String::from_utf8_lossy(&updated.stderr), major);
     assert_eq!(cluster.wait_for_running("shop/web", 1, 60).remove(0).id, task);
+
+    cluster.apply(
+        &create(&new, 1).replace("init: true", "init: true\n    x-wharf-update: {interval: 1s, follow: '*'}"),
+    );
+    let read_status = || join_words(&cluster.read_status("shop"));
+    wait_until("the automatic update has stopped", 120, read_status, |status| status.contains(major));
 
     cluster.run_line("scale shop/web=2 --accept-loss");
     cluster.wait_for_running("shop/web", 2, 60);

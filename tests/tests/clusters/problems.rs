@@ -285,6 +285,8 @@ fn check_all_kinds_are_seen(observer: &Observer) {
         Kind::SecretOutdated,
         // The module `nightly_backups` causes it.
         Kind::NotSaved,
+        // It needs the stored data of an earlier version.
+        Kind::NightlyBackupsOff,
         Kind::NoTrustedNode,
         Kind::DnsFailing,
         Kind::ClusterTimeWrong,

@@ -97,7 +97,6 @@ fn a_separated_writer_stops_before_its_standby_starts_and_keeps_its_data() {
     let first_task = trial.find_task();
     let plan = trial.apply(COUNTER, &image, "{x-wharf-standby: {}}");
     assert!(!is_running(first_task.pid.unwrap()), "the apply has ended before the restart: {plan}");
-    assert!(plan.contains("volume shop_data gets a standby"), "{plan}");
     assert!(plan.contains("standby of a volume: changed"), "{plan}");
     let (writer, standby) = trial.wait_for_copy();
     trial.wait_for_writes(|node| node == writer);

@@ -25,7 +25,7 @@ use wharf_cluster::{
     access::{Action, check_registry_call},
     image_updates::{
         HigherTag, Question, RegistryAnswers, Restriction, choose_higher_tags, choose_images,
-        describe_major_upgrade, find_restriction, list_platforms,
+        find_major_upgrade, find_restriction, list_platforms,
     },
     model::{Exclusion, ImageFindings, ImageParts, ImagePolicy, image_registry},
     releases::find_rolled_back_build,
@@ -217,7 +217,7 @@ impl Survey<'_> {
         }
         let images =
             [(self.get_image(), row.version.as_str()), (new_image.as_str(), row.new_version.as_str())];
-        row.notes.extend(describe_major_upgrade(images));
+        row.notes.extend(find_major_upgrade(images).map(|upgrade| upgrade.to_string()));
         if restriction == Some(Restriction::Pinned) {
             row.file_images.push(new_image.clone());
         }
@@ -237,7 +237,8 @@ impl Survey<'_> {
             if !higher.is_compared {
                 row.notes.push(format!("the image of {tag} could not be read, so it may be an older one"));
             }
-            let warning = describe_major_upgrade([(self.get_image(), ""), (image.as_str(), "")]);
+            let warning = find_major_upgrade([(self.get_image(), ""), (image.as_str(), "")])
+                .map(|upgrade| upgrade.to_string());
             let warning = warning.filter(|warning| !row.notes.contains(warning));
             row.notes.extend(warning);
             // Another form may be another variant, so only a person can choose the line for the file.

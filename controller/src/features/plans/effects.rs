@@ -7,7 +7,8 @@ use tonic::Status;
 
 use super::{
     ImageReader,
-    image_volumes::read_all,
+    image_reader::read_all,
+    major_versions::list_major_upgrades,
     unmentioned::{hides, is_loss, is_worth_naming},
 };
 use crate::{access::Requester, leader::offload::run_decision};
@@ -49,7 +50,9 @@ pub(super) async fn find_effects(
         return Ok(Vec::new());
     };
     let declared = read_all(images, names).await;
-    run_decision(state, move || list_data_effects(&before, &after, &stack, &declared)).await.ok_or_else(fail)
+    let listed = run_decision(state, move || list_data_effects(&before, &after, &stack, &declared));
+    let effects = listed.await.ok_or_else(fail)?;
+    Ok([list_major_upgrades(images, &effects).await, effects].concat())
 }
 
 /// Returns the warnings about new volumes whose deleted predecessors can come back.
@@ -197,12 +200,14 @@ pub(super) fn add_to_plan(
         let is_shown_by_file =
             effect.is_shown_by_file && !omission.as_ref().is_some_and(|omission| hides(omission, &effect));
         let severity =
-            if is_shown_by_file { Severity::weigh_effect(state, &effect) } else { Severity::Danger };
+            if is_shown_by_file { Severity::weigh_effect(state, &effect) } else { Some(Severity::Danger) };
         plan.has_unshown_loss |= !is_shown_by_file;
         if effect.cuts_off() {
             cut_off.insert(service.clone());
         }
-        notes.push(PlannedNote::new(severity, NoteKind::Data, &service, text.clone()));
+        notes.extend(
+            severity.map(|severity| PlannedNote::new(severity, NoteKind::Data, &service, text.clone())),
+        );
         plan.data_effects.push(PlannedDataEffect {
             service,
             kind: effect.kind.to_keyword().to_owned(),

@@ -1,4 +1,4 @@
-//! Warns of a new major version of a database that is about to start on existing data.
+//! Finds a new major version of a database that is about to start on existing data.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -8,37 +8,41 @@ use tokio::time::timeout;
 use super::ImageReader;
 use wharf_cluster::{
     data_effects::{DataEffect, EffectKind},
-    image_updates::{describe_major_upgrade, hides_major_version},
-    model::ServiceName,
+    image_updates::{find_major_upgrade, hides_major_version},
 };
-use wharf_proto::{remarks::NoteKind, v1::PlannedNote};
 
 /// Longest wait for a registry. A plan does not fail for lack of its answer.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(super) async fn list_warnings(reader: &dyn ImageReader, effects: &[DataEffect]) -> Vec<PlannedNote> {
-    let mut changes = BTreeSet::new();
+/// Returns an effect that needs consent for each service whose other image in `effects` is such a version.
+pub(crate) async fn list_major_upgrades(reader: &dyn ImageReader, effects: &[DataEffect]) -> Vec<DataEffect> {
+    // A database that moves to a new volume is upgraded by a dump. The volume that it keeps has that dump.
+    let mut judged = BTreeSet::new();
     for effect in effects {
-        if let EffectKind::AnotherImage { before, after } = &effect.kind {
-            changes.insert((&effect.service, &**before, &**after));
+        if matches!(effect.kind, EffectKind::OtherData { .. } | EffectKind::LeftBehind { .. }) {
+            judged.insert(&effect.service);
         }
     }
-    let mut warnings = Vec::new();
-    for (service, before, after) in changes {
-        warnings.push(find_warning(reader, service, before, after));
+    let mut upgrades = Vec::new();
+    for effect in effects {
+        if let EffectKind::AnotherImage { before, after } = &effect.kind
+            && judged.insert(&effect.service)
+        {
+            upgrades.push(find_upgrade(reader, effect, before, after));
+        }
     }
-    join_all(warnings).await.into_iter().flatten().collect()
+    join_all(upgrades).await.into_iter().flatten().collect()
 }
 
-async fn find_warning(
+async fn find_upgrade(
     reader: &dyn ImageReader,
-    service: &ServiceName,
+    effect: &DataEffect,
     before: &str,
     after: &str,
-) -> Option<PlannedNote> {
+) -> Option<DataEffect> {
     let (old, new) = tokio::join!(read_version(reader, before), read_version(reader, after));
-    let text = describe_major_upgrade([(before, old.as_str()), (after, new.as_str())])?;
-    Some(PlannedNote::warning(NoteKind::Data, service, text))
+    let upgrade = find_major_upgrade([(before, old.as_str()), (after, new.as_str())])?;
+    Some(DataEffect { kind: EffectKind::MajorVersion(upgrade), is_shown_by_file: false, ..effect.clone() })
 }
 
 /// Reads an image only if its tag does not suffice, because that counts as a pull.

@@ -372,6 +372,7 @@ fn examine_controllers(facts: &Facts) -> Vec<Problem> {
     let mut problems = find_controller_problems(&facts.controllers);
     problems.extend(find_timing_problems(facts.timing, facts.now));
     problems.extend(wharf_problems::find_trust_problem(&facts.state));
+    problems.extend(wharf_problems::find_undecided_backups(&facts.state));
     if facts.state.is_silent() {
         problems.push(wharf_problems::describe_silent_cluster());
     } else if let Some(repository) = facts.state.cluster_repository() {

@@ -302,7 +302,7 @@ impl<'a> Staging<'a> {
             _ => None,
         };
         if previous_directory.is_none_or(|previous| previous.source != offer.source) {
-            self.describe_new_directory(offer, &content, &mount, binding);
+            self.describe_new_directory(offer, &content, &mount);
             if binding == Some(Binding::PerNode) && self.contents.state.volume(&mount.volume).is_none() {
                 // The state has no records of the paths of a global service that was removed.
                 let text = format!(
@@ -341,30 +341,21 @@ impl<'a> Staging<'a> {
         }
     }
 
-    /// Adds a note to the plan that names the volume of a source, and tells when the volume is tied to a
-    /// node.
+    /// Adds a note to the plan that names the volume of a source.
     fn describe_new_directory(
         &mut self,
         offer: &OfferedMount,
         content: &SourceContent<'_>,
         mount: &DirectoryMount,
-        binding: Option<Binding>,
     ) {
         let name = if let SourceContent::Files(tree) = content {
             describe_source_files(&offer.source, tree)
         } else {
             offer.source.clone()
         };
-        let place = match binding {
-            Some(Binding::PerNode) => "Each node keeps what its containers write",
-            Some(Binding::OnWrite) if !self.has_node(&mount.volume) => {
-                "All tasks that can write there run on one node; with :ro, they can spread"
-            }
-            _ => "All tasks that use it run on the node that has it",
-        };
-        let mut text = place.to_owned();
+        let mut text = format!("{name} is in volume {}", mount.volume);
         if !mount.is_in_place && !self.project.is_relocated {
-            text.push_str(". It is a copy: only an apply adds files to it, and no write comes back");
+            text.push_str(" as a copy");
         }
         let is_missing = if mount.is_in_place {
             offer.content() == Content::Missing
@@ -381,10 +372,10 @@ impl<'a> Staging<'a> {
                 );
                 self.staged.warn(&offer.service, warning);
             } else {
-                text.push_str(". The project has no files there, so it begins as an empty directory");
+                text.push_str(", and begins as an empty directory");
             }
         }
-        self.staged.add_explained_note(offer, format!("{name} is in volume {}", mount.volume), &text);
+        self.staged.add_note(offer, text);
     }
 
     /// Returns whether a volume exists and is placed on a node.

@@ -324,15 +324,11 @@ impl<'a> Staging<'a> {
         let place = format!("{source} is used in place, in {path} of");
         let Some(node) = node else {
             let fact = format!("{place} this machine, which is a node");
-            let explanation = format!(
-                "It cannot be moved, and gets no files from Git or another machine; to upload it instead, give volume \
-                 {name} a label"
-            );
             if offer.content() == Content::Data {
-                let text = format!("{fact}. {explanation}. Stop all other programs that use its data");
+                let text = format!("{fact}. Stop all other programs that use its data");
                 self.staged.warn_about_data(service, text);
             } else {
-                self.staged.remind(service, fact, &explanation);
+                self.staged.remind(service, fact, /* explanation */ "");
             }
             return Ok(());
         };

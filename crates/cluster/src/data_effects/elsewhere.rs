@@ -93,7 +93,10 @@ pub fn add_node_effects<'a>(
         let key = (effect.service.clone(), effect.data.clone());
         let needs_data = matches!(
             effect.kind,
-            EffectKind::AnotherWriter { .. } | EffectKind::TakenOver { .. } | EffectKind::AnotherImage { .. }
+            EffectKind::AnotherWriter { .. }
+                | EffectKind::TakenOver { .. }
+                | EffectKind::AnotherImage { .. }
+                | EffectKind::MajorVersion(_)
         );
         !needs_data || !separated.contains(&key) || joined.contains(&key)
     });

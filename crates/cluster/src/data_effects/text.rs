@@ -17,7 +17,8 @@ impl EffectKind {
             EffectKind::VolumeMoved { .. } => "volume-moved",
             EffectKind::VolumeCovers { .. } | EffectKind::MountCovers { .. } => "volume-covers",
             EffectKind::OtherData { .. } | EffectKind::EarlierData { .. } => "other-data",
-            EffectKind::OtherTarget { .. } => "other-target",
+            EffectKind::OtherTarget { .. } | EffectKind::AboveFiles { .. } => "other-target",
+            EffectKind::MajorVersion(_) => "major-version",
             EffectKind::LeftBehind { .. } => "left-behind",
             EffectKind::LeftOnNodes | EffectKind::LeftByReplicas { .. } => "left-on-nodes",
             EffectKind::OtherNode { .. } => "other-node",
@@ -40,6 +41,7 @@ impl EffectKind {
             | EffectKind::OwnFilesDeleted { target }
             | EffectKind::VolumeCovers { target }
             | EffectKind::MountCovers { target, .. }
+            | EffectKind::AboveFiles { target }
             | EffectKind::OtherData { target, .. }
             | EffectKind::OtherTarget { target, .. }
             | EffectKind::LeftBehind { target }
@@ -94,6 +96,11 @@ impl DataEffect {
                 "{behind}, and it starts empty there, because the new image declares that path; to keep the data, \
                  give that subdirectory a mount of its own"
             ),
+            EffectKind::AboveFiles { .. } => format!(
+                "it finds no data in {target}, because {data} has its files in the subdirectory content; to mount \
+                 them, add \"volume: {{subpath: content}}\" in the long syntax of the mount"
+            ),
+            EffectKind::MajorVersion(upgrade) => upgrade.to_string(),
             EffectKind::OtherData { replacement: Some(other), .. } if *other == self.data => {
                 format!(
                     "{behind}, and it gets another part of it; to keep the data, mount the earlier part there"

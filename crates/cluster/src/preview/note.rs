@@ -39,10 +39,11 @@ pub enum Severity {
 }
 
 impl Severity {
-    /// Returns the weight of an effect on data. `state` is that before the change.
+    /// Returns the weight of an effect on data, or `None` if it needs no note. `state` is that before the
+    /// change.
     #[must_use]
-    pub fn weigh_effect(state: &State, effect: &DataEffect) -> Self {
-        match &effect.kind {
+    pub fn weigh_effect(state: &State, effect: &DataEffect) -> Option<Self> {
+        Some(match &effect.kind {
             EffectKind::OtherStack { is_in_use: true, .. } | EffectKind::TakenOver { .. } => Severity::Note,
             EffectKind::AnotherImage { after, .. } => {
                 // The plan shows an ordinary update as a difference, and many applications with uploads get
@@ -51,14 +52,17 @@ impl Severity {
                     let mut templates = service.templates.values();
                     !templates.any(|template| *template.spec.container.image == **after)
                 });
-                if is_update { Severity::Note } else { Severity::Warning }
+                if is_update {
+                    return None;
+                }
+                Severity::Warning
             }
             EffectKind::MoreTasks { .. }
             | EffectKind::UnreadImage { .. }
             | EffectKind::LeftOnNodes
             | EffectKind::LeftByReplicas { .. } => Severity::Warning,
             _ => Severity::Danger,
-        }
+        })
     }
 }
 

@@ -1,6 +1,6 @@
-//! Writes the notes about a service in the plan of `wharf apply`, for example which tasks stay, which stop
-//! first, and why tasks share a node. `before` is the real state, and `after` the simulated state after the
-//! change.
+//! Writes the notes about a service in the plan of `wharf apply`: settings that have no effect, and what the
+//! list of changes does not show. No note explains how Wharf works. `before` is the real state, and `after`
+//! the simulated state after the change.
 //!
 //! A note about a lasting fact appears only in the plan that brings the fact about, so that people keep
 //! reading notes. Warnings appear in each plan, until their cause is gone.
@@ -8,16 +8,11 @@
 use super::{Note, NoteKind, Severity, splits, standbys};
 use crate::{
     canary,
-    model::{
-        ContainerSpec, DataId, DirectoryKey, ImageVolumeScope, Mode, MountKind, Order, Service, Slot,
-        StackSpec, Task,
-    },
+    model::{ContainerSpec, Mode, MountKind, Order, Service, Slot, StackSpec, Task},
     routing,
     scheduler::explain_shared_nodes,
     sleep::list_needed_sleepers,
-    state::{
-        Candidate, State, eligibility::lacks_matching_node, services::canaries::list_versions_to_compare,
-    },
+    state::{State, eligibility::lacks_matching_node, services::canaries::list_versions_to_compare},
     update_policy::list_preceding_jobs,
 };
 use std::{collections::BTreeSet, sync::Arc};
@@ -40,7 +35,7 @@ pub(super) fn create_notes(
     };
     add(Severity::Warning, NoteKind::Network, routing::warn_about_update(before, after, service));
     let explained = if service.spec.has_runs() {
-        explain_runs(before, after, service)
+        vec![(NoteKind::Schedule, explain_if_new(before, after, service, explain_sleepers))]
     } else {
         explain_tasks(before, after, service, has_placements)
     };
@@ -87,29 +82,6 @@ fn explain_if_new(
     (previous.as_ref() != Some(&text)).then_some(text)
 }
 
-/// Returns the notes about a job that runs by a schedule or on request.
-fn explain_runs(before: &State, after: &State, job: &Service) -> Vec<(NoteKind, Option<String>)> {
-    let explain_start = |_: &State, job: &Service| {
-        if !job.spec.parameters.is_empty() {
-            let defaults = &job.spec.template.container.environment;
-            let needed = job.spec.parameters.iter().filter(|name| !defaults.contains_key(*name));
-            let command = CommandLine::wharf(["job", "start", job.name.to_string().as_str()])
-                .args(needed.map(|name| format!("{name}=VALUE")));
-            Some(format!("it does not run now, but on request: {command}"))
-        } else if job.spec.active_schedule().is_some() {
-            Some("it does not run now, but at the times of its schedule".to_owned())
-        } else {
-            job.spec.schedule.as_ref().map(|_| "it is suspended".to_owned())
-        }
-    };
-    let explain_own_sleepers =
-        |state: &State, job: &Service| if job.spec.has_runs() { explain_sleepers(state, job) } else { None };
-    vec![
-        (NoteKind::Schedule, explain_if_new(before, after, job, explain_start)),
-        (NoteKind::Schedule, explain_if_new(before, after, job, explain_own_sleepers)),
-    ]
-}
-
 /// Returns the notes about the order and the nodes of a service's tasks.
 fn explain_tasks(
     before: &State,
@@ -127,11 +99,7 @@ fn explain_tasks(
             explain_data_stop(before, service).or_else(|| explain_resource_stop(before, after, service));
         notes.push((NoteKind::Rollout, stop));
     }
-    if has_placements {
-        let explain = |state: &State, service: &Service| explain_directories(before, state, service);
-        notes.push((NoteKind::Data, explain_if_new(before, after, service, explain)));
-    }
-    // The plan that brought the image has named this volume. Now it may be why the task has no node.
+    // The file does not show this volume, which may be why the task has no node.
     if service.unplaced.contains_key(&service.template_version) {
         notes.push((NoteKind::Data, explain_image_volume(after, service)));
     }
@@ -194,6 +162,9 @@ fn explain_jobs(before: &State, after: &State, service: &Service) -> Option<Stri
 /// Returns a note that names the services of the job's stack that sleep (scale to zero) while idle, and that
 /// a run of the job does not wake.
 fn explain_sleepers(after: &State, job: &Service) -> Option<String> {
+    if !job.spec.has_runs() {
+        return None;
+    }
     let woken = list_needed_sleepers(after, job);
     let others = after.services_of(&job.name.stack).filter(|other| other.spec.can_sleep());
     let names: Vec<&str> = others
@@ -204,10 +175,9 @@ fn explain_sleepers(after: &State, job: &Service) -> Option<String> {
         .then(|| format!("its runs do not wake {}; name what they need in depends_on", names.join(", ")))
 }
 
-/// Returns a note on how the update of a service with canaries begins. Canaries are the first tasks of an
-/// update, and get a share of the requests.
+/// Returns a note if the update of a service with canaries has none, or waits for a person.
 fn explain_canary(before: &State, service: &Service) -> Option<String> {
-    let settings = service.spec.canary?;
+    service.spec.canary?;
     let previous_service = before.service(service.id)?;
     let has_new_template = previous_service.template_version != service.template_version;
     // Without a new template, the note is only about canaries that run already.
@@ -219,66 +189,8 @@ fn explain_canary(before: &State, service: &Service) -> Option<String> {
     {
         return Some("there is no canary, because no task runs or the version has run before".to_owned());
     }
-    let tasks = match canary::count_tasks(service) {
-        0 => String::new(),
-        1 => format!("first, 1 canary gets {}% of the requests; ", settings.share),
-        count => format!("first, {count} canaries get {}% of the requests; ", settings.share),
-    };
-    Some(match canary::explain_manual_promotion(before, service) {
-        Some(reason) => format!("{tasks}the update waits for wharf rollout promote, because {reason}"),
-        None => format!("{tasks}the update continues if the new version is no worse"),
-    })
-}
-
-/// Returns a note that tasks stay on their nodes, because those have the data of their bind mounts.
-fn explain_directories(before: &State, after: &State, service: &Service) -> Option<String> {
-    let wanted = after.tasks_of(service.id).filter(|task| task.is_wanted());
-    let slots: BTreeSet<Slot> = wanted.map(|task| task.slot).collect();
-    let sources: Vec<&str> = service.spec.template.container.data_directories().collect();
-    // One directory that is tied to a node serves as the example for all.
-    let directory = slots
-        .iter()
-        .filter_map(|slot| if let Slot::Replica(number) = slot { Some(*number) } else { None })
-        .flat_map(|number| after.directories_of(&service.name, number))
-        .find(|directory| sources.contains(&&*directory.key.source))?;
-    let key = &directory.key;
-    // The simulated nodes report nothing. A real one may have released the path, as a file or a network
-    // share.
-    let has_no_directory = |task: &Arc<Task>| {
-        let (Slot::Replica(slot), Some(template)) = (task.slot, before.template_of(task)) else {
-            return false;
-        };
-        task.is_wanted()
-            && task.node.is_some()
-            && template.container.list_writable_directories().any(|source| *source == *key.source)
-            && before.directory(&DirectoryKey { slot, ..key.clone() }).is_none()
-    };
-    if before.tasks_of(service.id).any(has_no_directory) {
-        return None;
-    }
-    let of_slots = slots.iter().filter_map(|slot| match slot {
-        Slot::Replica(slot) => after.directory(&DirectoryKey { slot: *slot, ..key.clone() }),
-        Slot::Node(_) => None,
-    });
-    let is_spread = BTreeSet::from_iter(of_slots.map(|found| found.node)).len() > 1;
-    let subject = match slots.len() {
-        1 => format!("the task stays on {}", directory.node_name),
-        _ if is_spread => "each task stays on its node".to_owned(),
-        _ => format!("all tasks stay on {}", directory.node_name),
-    };
-    let path = after.directory_path(directory);
-    let candidate =
-        Candidate { template: &service.spec.template, service: service.id, slot: Slot::Replica(key.slot) };
-    let record = before.find_data(&DataId::parse(&key.source));
-    let is_known = before.directory(key).is_some()
-        || record.is_some_and(|record| record.is_written() && record.is_on(directory.node))
-        || after.list_left_directories(key, candidate).iter().any(|left| left.node == directory.node);
-    Some(match (is_known, is_spread) {
-        (true, false) => format!("{subject}, which has the data in {path}"),
-        (true, true) => format!("{subject}, and sees only the files of that node in {path}"),
-        // Only the node knows its file systems, and reports them when it has prepared the task.
-        (false, _) => format!("{subject} from now on, unless {path} is a file or on a network file system"),
-    })
+    let reason = canary::explain_manual_promotion(before, service)?;
+    Some(format!("the update waits for wharf rollout promote, because {reason}"))
 }
 
 /// Returns a note that a task stays on its node, because that has data at a path that only the image
@@ -289,27 +201,6 @@ fn explain_image_volume(after: &State, service: &Service) -> Option<String> {
     let (name, mount) = volumes.find(|(_, mount)| matches!(mount.slot, Slot::Replica(_)))?;
     let (_, node) = after.volume(name)?.data.list_named_homes().next()?;
     Some(format!("the data in {}, which its image declares, is in volume {name} on {node}", mount.path))
-}
-
-/// Returns the note about a `VOLUME` of a new image at `path`, where the Compose file mounts nothing. It does
-/// not advise a tmpfs, which would hide the image's files there, and lose the data of a database.
-#[must_use]
-pub fn describe_image_volume(path: &str) -> String {
-    format!(
-        "its image declares a volume at {path}, so the task stays on its node once it has written there; \
-         if it is only a cache, list the path in x-wharf-disposable"
-    )
-}
-
-/// Returns whether a service gets an image whose `VOLUME` would bind it to a node. Controllers learn of
-/// such a path only after a write, so the client has to read the image.
-pub(super) fn may_get_image_volume(before: &State, after: &State, service: &Service) -> bool {
-    let image = &service.spec.template.container.image;
-    before.service(service.id).is_none_or(|previous| previous.spec.template.container.image != *image)
-        && !service.removing
-        && matches!(service.spec.mode, Mode::Replicated { .. })
-        && after.find_image_volume_scope(service) == ImageVolumeScope::Cluster
-        && explain_image_volume(after, service).is_none()
 }
 
 fn describe_continuing(tasks: usize) -> String {

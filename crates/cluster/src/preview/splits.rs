@@ -11,11 +11,9 @@ pub(super) fn explain_loopback_ports(after: &State, service: &Service) -> Option
     let template = &service.spec.template;
     if after.node_count() < 2
         || !template.container.list_port_addresses().any(|address| address.is_loopback())
+        || !after.is_local_publisher(service)
     {
         return None;
-    }
-    if !after.is_local_publisher(service) {
-        return Some("each task opens its loopback ports only on its own node".to_owned());
     }
     let id = after.tasks_of(service.id).filter(|task| task.is_wanted()).find_map(|task| task.node)?;
     let node = after.node(id)?;

@@ -106,8 +106,8 @@ pub fn describe_standby_losses(state: &State, nodes: &BTreeSet<NodeId>) -> Vec<S
 
 /// Effect of a plan on the standby of a volume.
 enum StandbyEffect {
-    /// The volume gets or loses its standby, as the text says, and its tasks are replaced for that.
-    Restart(&'static str),
+    /// The volume gets or loses its standby, and its tasks are replaced for that.
+    Restart,
     /// Note about a standby that does not come or go now.
     Hindered(String),
 }
@@ -136,24 +136,21 @@ fn find_effect(before: &State, after: &State, volume: &Volume) -> Option<Standby
     }
     // A volume with a standby lives on a separate btrfs file system of its node. So the node copies the data
     // in both cases: into that file system, or back out of it.
-    Some(StandbyEffect::Restart(change))
+    Some(StandbyEffect::Restart)
 }
 
 /// Returns whether the tasks of a service are replaced, because a volume gets or loses its standby.
 pub(super) fn restarts_tasks(before: &State, after: &State, service: &Service) -> bool {
     let mut volumes = service.spec.template.container.volume_names().filter_map(|name| after.volume(name));
-    volumes.any(|volume| matches!(find_effect(before, after, volume), Some(StandbyEffect::Restart(_))))
+    volumes.any(|volume| matches!(find_effect(before, after, volume), Some(StandbyEffect::Restart)))
 }
 
-/// Returns notes about the volumes of a service that get a standby, lose it, or cannot have one.
+/// Returns notes about the volumes of a service whose standby does not come or go now.
 pub(super) fn create_notes(before: &State, after: &State, service: &Service) -> Vec<String> {
     let volumes = service.spec.template.container.volume_names().filter_map(|name| after.volume(name));
     let notes = volumes.filter_map(|volume| match find_effect(before, after, volume)? {
         StandbyEffect::Hindered(note) => Some(note),
-        StandbyEffect::Restart(change) => Some(format!(
-            "volume {} {change}: its node copies the data in the background, and then restarts the tasks",
-            volume.name
-        )),
+        StandbyEffect::Restart => None,
     });
     notes.collect()
 }

@@ -349,16 +349,14 @@ fn no_old_task_stops_to_make_room() {
 }
 
 #[test]
-fn a_plan_shows_the_whole_update_and_names_the_canary() {
+fn a_plan_shows_the_whole_update() {
     let world = start(create_web("web:1", 3), create_web("web:1", 3));
     let services = [("web".to_owned(), create_web("web:2", 3))].into();
     let plan =
         preview(&world.state, &StackSpec { name: "shop".to_owned(), services, ..StackSpec::default() })
             .unwrap();
     assert_eq!(plan.placements.len(), 3);
-    let expected =
-        "first, 1 canary gets 10% of the requests; the update continues if the new version is no worse";
-    assert!(plan.notes.iter().any(|note| note.text == expected), "{:?}", plan.notes);
+    assert!(plan.notes.is_empty(), "{:?}", plan.notes);
 }
 
 #[test]

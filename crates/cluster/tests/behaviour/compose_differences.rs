@@ -1,11 +1,11 @@
-//! A plan names each difference from Docker Compose when it begins to concern a service.
+//! A plan names a fixed address that a container does not get, and a password that a route loses.
 
 use crate::world::{
     World,
     spec::{modify, replicated},
 };
 use wharf_cluster::{
-    model::{NetworkUse, Order, RestartCondition, ServiceSpec, StackSpec},
+    model::{NetworkUse, Order, ServiceSpec, StackSpec},
     preview::{describe_compose_differences, describe_opened_routes},
 };
 
@@ -14,25 +14,6 @@ fn describe(world: &World, web: &ServiceSpec) -> Vec<(String, String)> {
     let spec = StackSpec { name: "shop".into(), services, ..StackSpec::default() };
     let notes = describe_compose_differences(&world.state, &spec);
     notes.into_iter().map(|note| (note.service.to_string(), note.text)).collect()
-}
-
-#[test]
-fn a_difference_is_named_once() {
-    let mut world = World::at_newest_level(1);
-    let plain = replicated("web:1", 1);
-    assert_eq!(describe(&world, &plain), [], "a new stack gets no general note");
-    world.apply("shop", vec![("web", plain.clone())]).unwrap();
-    assert_eq!(describe(&world, &plain), []);
-
-    let changed = modify(plain, |spec| {
-        spec.template.resources.reservations.nano_cpus = 1_000_000;
-        spec.template.restart.condition = RestartCondition::None;
-    });
-    let notes = describe(&world, &changed);
-    assert!(notes.len() == 2 && notes.iter().all(|(name, _)| name == "shop/web"), "{notes:?}");
-    assert!(notes[0].1.contains("runs it again") && notes[1].1.contains("processor time"), "{notes:?}");
-    world.apply("shop", vec![("web", changed.clone())]).unwrap();
-    assert_eq!(describe(&world, &changed), []);
 }
 
 #[test]

@@ -6,7 +6,7 @@ use crate::{
 };
 use wharf_cluster::{
     command::Command,
-    data_effects::{DeclaredVolumes, apply_command},
+    data_effects::{DeclaredVolumes, apply_command, list_data_effects},
     image_updates::{Stage, assess, create_update, find_data_obstacle, find_due_image, keep_followed_images},
     intent::list_data_images,
     model::{DataFinding, ImageCheckResult, ImagePolicy, PullPolicy, ServiceSpec, StackSpec},
@@ -126,14 +126,18 @@ fn an_automatic_update_to_an_image_with_another_volume_waits_for_a_person() {
     record(&mut world, ImageCheckResult::Found(vec!["db:1@new".to_owned()]));
     let update = create_update(&world.state, world.service("shop/db"), "db:1@new").unwrap();
     let after = apply_command(&world.state, &update).unwrap();
+    let judge = |declared: &DeclaredVolumes| {
+        let effects = list_data_effects(&world.state, &after, "shop", declared);
+        find_data_obstacle(&world.state, &effects, "shop", declared)
+    };
     let find_obstacle = |path: &str| {
         let images = [("db:1@old", "/data"), ("db:1@new", path)];
         let declared =
             DeclaredVolumes::from(images.map(|(image, path)| (image.to_owned(), vec![path.to_owned()])));
-        find_data_obstacle(&world.state, &after, "shop", &declared)
+        judge(&declared)
     };
     assert_eq!(find_obstacle("/data"), None);
-    assert!(find_data_obstacle(&world.state, &after, "shop", &DeclaredVolumes::new()).is_some());
+    assert!(judge(&DeclaredVolumes::new()).is_some());
     let obstacle = find_obstacle("/other").unwrap();
     record(&mut world, obstacle);
     world.recreate_replica();

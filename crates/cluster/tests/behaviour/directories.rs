@@ -12,7 +12,6 @@ use wharf_cluster::{
         DataId, DataRecord, Mount, MountKind, ServiceName, ServiceSpec, StackSpec, Submounts, Task,
         VolumeSpec,
     },
-    preview::preview,
 };
 
 const PATH: &str = "/srv/db";
@@ -203,23 +202,6 @@ fn running_tasks_get_their_directories_when_the_level_is_raised() {
     fill(&mut world, node);
     apply(&mut world, db(2, 1));
     assert_eq!(list_nodes(&world), [node]);
-}
-
-#[test]
-fn a_preview_names_the_node_of_the_data() {
-    let mut world = World::at_newest_level(2);
-    let notes = |world: &World, version| {
-        let services = [("db".to_owned(), db(version, 1))].into();
-        let stack = StackSpec { name: "shop".to_owned(), services, ..StackSpec::default() };
-        preview(&world.state, &stack).unwrap().notes.into_iter().map(|note| note.text).collect::<Vec<_>>()
-    };
-    assert_eq!(
-        notes(&world, 1),
-        ["the task stays on node-1 from now on, unless /srv/db is a file or on a network file system"]
-    );
-    apply(&mut world, db(1, 1));
-    report_directories(&mut world, true);
-    assert_eq!(notes(&world, 2), [""; 0], "an update does not repeat the note");
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use crate::world::{World, spec::replicated};
 use wharf_cluster::{
     command::Command,
-    image_updates::{describe_major_upgrade, find_named_version, select_higher_tags},
+    image_updates::{find_major_upgrade, find_named_version, select_higher_tags},
     level::Level,
     model::StackSpec,
     versions::list_specific_tags,
@@ -29,7 +29,7 @@ fn only_a_higher_major_version_of_a_database_gets_a_warning() {
         (("nginx:1", ""), ("nginx:2", ""), false),
     ];
     for (before, after, is_warned) in cases {
-        assert_eq!(describe_major_upgrade([before, after]).is_some(), is_warned, "{before:?} {after:?}");
+        assert_eq!(find_major_upgrade([before, after]).is_some(), is_warned, "{before:?} {after:?}");
     }
 }
 

@@ -12,6 +12,7 @@ use std::{
 use wharf_cluster::{
     access::Rights,
     command::{Command, DirectoryReport},
+    data_effects::{DeclaredVolumes, predict_data_effects},
     directories::{
         PathUse, arrange, find_inner_path, format_volume_name, list_companions, select_copied_volumes,
     },
@@ -22,7 +23,6 @@ use wharf_cluster::{
         Availability, Mount, MountKind, NodeDescription, ServiceSpec, StackSpec, Submounts, Task, VolumeSpec,
     },
     orchestrator::Scope,
-    preview::preview,
 };
 
 /// Service of a Compose file. Each mount is at its source without the dot.
@@ -506,7 +506,7 @@ fn an_untrusted_node_claims_a_directory_only_with_a_task() {
 }
 
 #[test]
-fn a_plan_warns_if_a_copy_is_mounted_by_its_name_without_its_subdirectory() {
+fn a_copy_that_is_mounted_by_its_name_without_its_subdirectory_needs_consent() {
     let mut shop = Shop::new(1);
     shop.project.insert("db", declare_writer(1, &["./data"]));
     let spec = shop.create_spec();
@@ -521,7 +521,11 @@ fn a_plan_warns_if_a_copy_is_mounted_by_its_name_without_its_subdirectory() {
             services: [("db".to_owned(), db)].into(),
             ..StackSpec::default()
         };
-        let notes = preview(&shop.world.state, &spec).unwrap().notes;
-        assert_eq!(notes.iter().any(|note| note.text.contains("{subpath: content}")), is_expected);
+        let (state, command) = (&shop.world.state, Command::ApplyStack { spec, expected_version: None });
+        let mut effects = predict_data_effects(state, &command, "store", &DeclaredVolumes::new()).unwrap();
+        effects.retain(|effect| !effect.is_shown_by_file);
+        let has_advice =
+            effects.iter().any(|effect| effect.describe(state, &|_| true).contains("{subpath: content}"));
+        assert_eq!((effects.len(), has_advice), (usize::from(is_expected), is_expected));
     }
 }

@@ -6,10 +6,13 @@ use crate::{
     failure::Result,
     output, project,
     registries::Registries,
-    steps::stacks::{
-        directories, image_names, pin,
-        plan::{add_choices, mention_unbuilt_code, print_plan},
-        pulled_images,
+    steps::{
+        restarts::has_failed_for_good,
+        stacks::{
+            directories, image_names, pin,
+            plan::{add_choices, add_restarts, mention_unbuilt_code, print_plan},
+            pulled_images,
+        },
     },
 };
 use wharf_client::{apply::Stack, plan::PlannedStack};
@@ -48,6 +51,7 @@ pub(crate) async fn plan<'a>(open_client: impl Fn() -> Result<&'a Client>, args:
     let PlannedStack { mut plan, .. } =
         directories::plan_in_place(client, &spec, &intent, args.show_values).await?;
     plan.notes.extend(notes);
+    add_restarts(client, &spec, &mut plan, has_failed_for_good).await?;
     match args.output {
         Format::Table | Format::Wide => {
             print_plan(&spec.name, &plan).map(|()| mention_unbuilt_code(&plan, &project))

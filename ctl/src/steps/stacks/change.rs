@@ -218,11 +218,9 @@ impl<'a> Change<'a> {
         directories::upload_data(client, &mut spec, &plan.uploads, yes).await?;
         let names = Vec::from_iter(spec.services.keys().map(|name| format!("{stack}/{name}")));
         let scope = if self.left_out.is_empty() { Scope::for_stack(&spec) } else { Scope::Services(names) };
-        let mut restarted = self.list_unchanged(&plan).await?;
-        restarted.retain(needs_restart);
-        let restarted = restarted.into_iter().map(|service| service.name);
+        let restarted = plan::list_restarts(client, &self.stack.spec, &plan, needs_restart).await?;
         let (early, late): (Vec<_>, Vec<_>) =
-            restarted.partition(|name| self.must_restart_first(name, &plan));
+            restarted.into_iter().partition(|name| self.must_restart_first(name, &plan));
         self.restart(&early).await?;
         // That release is the only change that the stack may have had since the plan.
         let version = plan.version + u64::from(!early.is_empty());
@@ -260,35 +258,14 @@ impl<'a> Change<'a> {
         plan: &PlanStackResponse,
         needs_restart: impl Fn(&Service) -> bool,
     ) -> Result<()> {
-        let mut restarted = self.list_unchanged(plan).await?;
-        restarted.retain(needs_restart);
         let mut shown = plan.clone();
         shown.has_unshown_loss &= !self.args.accept_loss;
-        for change in &mut shown.changes {
-            if restarted.iter().any(|service| service.name == change.service) {
-                "restart".clone_into(&mut change.action);
-            }
-        }
+        plan::add_restarts(self.client, &self.stack.spec, &mut shown, needs_restart).await?;
         plan::print_plan(&self.stack.spec.name, &shown)?;
         if !self.args.build {
             plan::mention_unbuilt_code(&shown, &self.stack.project);
         }
         Ok(())
-    }
-
-    /// Returns the services of the change that its plan leaves as they are.
-    async fn list_unchanged(&self, plan: &PlanStackResponse) -> Result<Vec<Service>> {
-        if plan.changes.iter().all(|change| change.action != "unchanged") {
-            return Ok(Vec::new());
-        }
-        let spec = &self.stack.spec;
-        let names = Vec::from_iter(spec.services.keys().map(|name| format!("{}/{name}", spec.name)));
-        let mut unchanged = follow::list_stack_services(self.client, &spec.name).await?;
-        unchanged.retain(|service| {
-            let change = plan.changes.iter().find(|change| change.service == service.name);
-            names.contains(&service.name) && change.is_some_and(|change| change.action == "unchanged")
-        });
-        Ok(unchanged)
     }
 
     /// Waits until the services of the change run.

@@ -2,15 +2,17 @@
 
 use crate::{
     cli::ResolveImage,
+    client::Client,
     failure::{Failure, Result},
     output::{self, Style},
+    steps::follow::list_stack_services,
 };
 use std::io::{IsTerminal, Write as _, stderr, stdout};
 use wharf_compose::Project;
 use wharf_proto::{
     plan_text::format_plan,
     plans::has_changes,
-    v1::{PlanIntent, PlanStackResponse, PlannedNote},
+    v1::{PlanIntent, PlanStackResponse, PlannedNote, Service, StackSpec},
 };
 use wharf_units::text::clean_message_line;
 
@@ -41,6 +43,39 @@ pub(crate) fn check_losses(plan: &PlanStackResponse, accepts_loss: bool) -> Resu
             "nothing was changed, because of the loss that the first warnings name; follow their advice, or accept \
              the loss with --accept-loss",
         ));
+    }
+    Ok(())
+}
+
+/// Returns the services of `spec` that its plan leaves as they are, and that `needs_restart` selects.
+pub(crate) async fn list_restarts(
+    client: &Client,
+    spec: &StackSpec,
+    plan: &PlanStackResponse,
+    needs_restart: impl Fn(&Service) -> bool,
+) -> Result<Vec<String>> {
+    let mut unchanged = Vec::from_iter(spec.services.keys().map(|name| format!("{}/{name}", spec.name)));
+    unchanged.retain(|name| {
+        plan.changes.iter().any(|change| change.service == *name && change.action == "unchanged")
+    });
+    if unchanged.is_empty() {
+        return Ok(Vec::new());
+    }
+    let mut services = list_stack_services(client, &spec.name).await?;
+    services.retain(|service| unchanged.contains(&service.name) && needs_restart(service));
+    Ok(services.into_iter().map(|service| service.name).collect())
+}
+
+/// Shows the services of [`list_restarts`] as changes of their plan.
+pub(crate) async fn add_restarts(
+    client: &Client,
+    spec: &StackSpec,
+    plan: &mut PlanStackResponse,
+    needs_restart: impl Fn(&Service) -> bool,
+) -> Result<()> {
+    let restarted = list_restarts(client, spec, plan, needs_restart).await?;
+    for change in plan.changes.iter_mut().filter(|change| restarted.contains(&change.service)) {
+        "restart".clone_into(&mut change.action);
     }
     Ok(())
 }

@@ -4,7 +4,7 @@ use crate::cluster::Cluster;
 use anyhow::Result;
 use wharf_cluster::{
     command::Command,
-    data_effects::{apply_command, list_images_to_read},
+    data_effects::{apply_command, list_data_effects, list_images_to_read},
     ids::ServiceId,
     image_updates::{create_update, find_data_obstacle, find_due_image, is_new_image, list_names_to_check},
     model::{ImageCheckResult, ImageFindings},
@@ -41,7 +41,8 @@ fn update_if_due(cluster: &Cluster, id: ServiceId) -> Result<Option<String>> {
     let (after, stack) = (apply_command(&state, &update)?, &service.name.stack);
     let read = |image: String| cluster.registry.find(&image).map(|(_, found)| (image, found.volumes));
     let declared = list_images_to_read(&state, &after, stack).into_iter().filter_map(read).collect();
-    let (command, outcome) = match find_data_obstacle(&state, &after, stack, &declared) {
+    let effects = list_data_effects(&state, &after, stack, &declared);
+    let (command, outcome) = match find_data_obstacle(&state, &effects, stack, &declared) {
         Some(news) => (Command::RecordImageNews { service: id, version: service.version, news }, "stops"),
         None => (update, "begins"),
     };

@@ -57,6 +57,7 @@ pub(super) fn find_proof(kind: Kind) -> Proof {
         Kind::CertificateFailing => EndsIn("tests/tests/clusters/status.rs"),
         Kind::FailoverWaiting => EndsIn("tests/tests/clusters/standbys.rs"),
         Kind::StateBackupFailing => EndsIn("tests/tests/clusters/state_backups.rs"),
+        Kind::NightlyBackupsOff => EndsIn("tests/formats/tests/formats/level8/repository.rs"),
         Kind::RepositoryUnusable | Kind::NotSaved => EndsIn("tests/tests/clusters/nightly_backups.rs"),
         Kind::NetworkSplit => NeedsOldData("tests/sim/src/features.rs"),
         Kind::PortsSplit => EndsIn("tests/tests/clusters/compose_placement.rs"),

@@ -34,16 +34,15 @@ fn the_state_and_the_registry_return_from_the_repository() {
     expect_offer_of_backups(&cluster);
 }
 
-/// Checks that a repository from before nightly backups gets them only on request. `status` exits with 1,
-/// because the cluster is silent.
+/// Checks that a repository from before nightly backups is a problem until an admin decides about them.
 fn expect_offer_of_backups(cluster: &Cluster) {
     let read_status =
         || String::from_utf8(cluster.run(&["status", "-o", "json"]).stdout).expect("it is text");
     let is_offered = |status: &String| status.contains("nightly-backups-off");
     wait_until("nightly backups are offered", TIMEOUT, read_status, is_offered);
-    let notices = String::from_utf8(cluster.run(&["status"]).stderr).expect("it is text");
+    let problems = String::from_utf8(cluster.run(&["status"]).stdout).expect("it is text");
     for command in ["backup --volumes nightly", "backup --volumes off"] {
-        assert!(notices.contains(&format!("wharf {command}")), "{notices}");
+        assert!(problems.contains(&format!("wharf {command}")), "{problems}");
         cluster.run_line(command);
         wait_until("the offer ends", TIMEOUT, read_status, |status| {
             status.contains("problems") && !is_offered(status)

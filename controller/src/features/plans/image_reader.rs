@@ -1,9 +1,7 @@
-//! Notes about the paths that only a service's image declares (`VOLUME`). The state has such a path only
-//! after a task has written to it, so a plan asks the registry through a node.
+//! Reads the facts about images that a plan needs, such as the paths that only an image declares (`VOLUME`).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    path::Path,
     time::Duration,
 };
 
@@ -18,16 +16,11 @@ use crate::{
 };
 use wharf_cluster::{
     access::{Rights, check_registry_call},
-    model::{ServiceName, StackSpec, image_registry},
-    preview::describe_image_volume,
-    state::State,
+    model::image_registry,
 };
-use wharf_proto::{
-    remarks::NoteKind,
-    v1::{DeclaredVolumes, PlannedNote, ResolveImage, node_images_reply::Reply, node_images_request::What},
-};
+use wharf_proto::v1::{DeclaredVolumes, ResolveImage, node_images_reply::Reply, node_images_request::What};
 
-/// Longest wait for the registries. A plan does not fail for lack of these notes.
+/// Longest wait for the registries. A plan does not fail for lack of their answers.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// Largest number of images that one plan reads at the same time.
 const MAX_READS: usize = 8;
@@ -98,54 +91,6 @@ impl NodeImages<'_> {
         let Some(Reply::Volumes(declared)) = answer.ok()?.reply else { return None };
         Some(declared)
     }
-}
-
-/// Image that a service gets, and whose `VOLUME` would bind it to a node.
-pub(super) struct NewImage {
-    service: ServiceName,
-    image: String,
-    /// Image that the service has now.
-    present: Option<String>,
-    /// Paths at which it mounts something, or that it declares disposable.
-    settled_paths: Vec<String>,
-}
-
-pub(super) fn list_new_images(state: &State, spec: &StackSpec, services: &[ServiceName]) -> Vec<NewImage> {
-    let images = services.iter().filter_map(|name| {
-        let container = &spec.services.get(&*name.service)?.template.container;
-        let targets = container.mounts.iter().map(|mount| &mount.target);
-        Some(NewImage {
-            service: name.clone(),
-            image: container.image.clone(),
-            present: state.service_named(name).map(|service| service.spec.template.container.image.clone()),
-            settled_paths: targets.chain(&container.disposable_paths).cloned().collect(),
-        })
-    });
-    images.collect()
-}
-
-/// Returns a note for each path that a new image declares, unless the service has settled what happens there,
-/// or its present image declares it too.
-pub(super) async fn describe_new_volumes(reader: &dyn ImageReader, images: &[NewImage]) -> Vec<PlannedNote> {
-    let declared = read_all(reader, list_pinned(images)).await;
-    let mut notes = Vec::new();
-    for new in images {
-        let earlier = new.present.as_ref().and_then(|present| declared.get(present));
-        let known =
-            Vec::from_iter(new.settled_paths.iter().chain(earlier.into_iter().flatten()).map(Path::new));
-        for path in declared.get(&new.image).into_iter().flatten() {
-            if !known.contains(&Path::new(path)) {
-                notes.push(PlannedNote::note(NoteKind::Data, &new.service, describe_image_volume(path)));
-            }
-        }
-    }
-    notes
-}
-
-/// Returns the images to read. Without a digest, the registry has not answered, or is not to be asked.
-fn list_pinned(images: &[NewImage]) -> BTreeSet<String> {
-    let names = images.iter().flat_map(|new| [Some(&new.image), new.present.as_ref()]).flatten();
-    names.filter(|name| name.contains('@')).cloned().collect()
 }
 
 /// Returns the declared paths of the images that can be read in time.
