@@ -7,6 +7,7 @@
 //! [`linear`] is more than a harness: it checks whether reads and writes on such a cluster are linearizable.
 
 mod cluster;
+mod console;
 mod cpu_limit;
 mod crafted_image;
 mod criu;
@@ -46,6 +47,7 @@ mod volatile_disk;
 mod wait;
 
 pub use cluster::{Cluster, Options, find_clusters_directory, program_directory};
+pub use console::Console;
 pub use cpu_limit::CpuLimit;
 pub use crafted_image::push_image_with_layer;
 pub use criu::Criu;

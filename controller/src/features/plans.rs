@@ -165,10 +165,7 @@ async fn create_plan(
     let deleted = effects::describe_deleted_volumes(requester, state, &command);
     let mut data_effects = effects::find_effects(images, state, &command, &stack).await?;
     if matches!(change, Change::Rollback(_)) {
-        // The earlier release had most of these effects too. `check_losses` compares them with what has run.
-        for effect in &mut data_effects {
-            effect.is_shown_by_file = true;
-        }
+        effects::excuse_return(&mut data_effects);
     }
     let (caller, _waiting) = oneshot::channel::<()>();
     let (copy, rights, now) = (state.clone(), requester.rights.clone(), requester.now);

@@ -5,7 +5,7 @@ use std::{
     io::{BufRead, BufReader, Write},
     process::Stdio,
 };
-use wharf_tests::{Cluster, Options, import_busybox, wait_until};
+use wharf_tests::{Cluster, Console, Options, import_busybox, wait_until};
 
 #[test]
 fn every_page_works_in_a_browser() {
@@ -54,6 +54,44 @@ fn a_stack_is_set_up_and_run_in_a_browser() {
     let mut script = cluster.python_command("tests/clusters/console/workplace.py");
     let status = script.arg(cluster.path("")).status().expect("nsenter can be run");
     assert!(status.success(), "a step of console/workplace.py has failed");
+}
+
+#[test]
+fn a_drain_shows_its_plan_and_ends_only_with_its_tasks() {
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
+    let image = import_busybox(&cluster, "1");
+    // The task ignores its stop signal, and ends when the test creates a file.
+    let gate = cluster.path("gate");
+    std::fs::create_dir(&gate).expect("create a directory");
+    cluster.apply(&format!(
+        "name: shop
+services:
+  db:
+    image: {image}
+    command: [sh, -c, 'until test -e /gate/open; do sleep 0.1; done']
+    restart: always
+    stop_grace_period: 10m
+    volumes: ['{gate}:/gate:ro']
+"
+    ));
+    let console = Console::open(&cluster);
+    let plan = console.post("plan-drain", &["name=a1"]);
+    assert!(plan.contains("shop/db.1 stops and stays down"), "{plan}");
+    assert!(!console.read("node?name=a1").contains("ready, drain"));
+
+    let answer = console.post("set-availability", &["name=a1", "availability=drained"]);
+    assert!(answer.contains("Draining a1"), "{answer}");
+    for page in ["", "nodes", "node?name=a1"] {
+        let html = console.read(page);
+        assert!(html.contains("ready, draining: 1 task left"), "{html}");
+    }
+    cluster.write_file("gate/open", "");
+    wait_until(
+        "the drain has ended",
+        120,
+        || console.read("node?name=a1"),
+        |html| html.contains("ready, drained"),
+    );
 }
 
 fn add_controllers(cluster: &mut Cluster) {

@@ -55,6 +55,7 @@ mod feature_levels;
 mod floating_address;
 mod forges;
 mod full_disk;
+mod harmful_effects;
 mod heartbeats;
 mod history;
 mod image_neighbours;

@@ -2,9 +2,9 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
-use std::{fs, path::Path};
+use std::fs;
 
-use wharf_tests::{Cluster, GitServer, Options, Process, import_busybox, wait_for, wait_until};
+use wharf_tests::{Cluster, Console, GitServer, Options, import_busybox, wait_until};
 
 /// Note that each update and each undo of [`create_noted_stack`] has.
 const NOTE: &str = "although the order is start-first: max_replicas_per_node is 1";
@@ -43,31 +43,6 @@ fn join_words(text: &str) -> String {
     Vec::from_iter(text.split_whitespace()).join(" ")
 }
 
-/// Returns the HTML with which the console answers a form. Its fields are written as for curl.
-fn post_to_console(cluster: &Cluster, action: &str, fields: &[&str]) -> String {
-    let command = cluster.client_command(&["console", "--no-browser"]);
-    // The log must not have the link of an earlier call.
-    let log = cluster.write_file("console.log", "");
-    let console = Process::spawn(command, Path::new(&log));
-    let find_link = || console.output().lines().find(|line| line.starts_with("http://")).map(str::to_owned);
-    let link = wait_for("the console prints its link", 60, find_link);
-    let cookies = cluster.path("cookies");
-    let run_curl = |args: &[&str]| {
-        let mut curl = cluster.client_host().command("curl");
-        let output =
-            curl.args(["-sSf", "--noproxy", "*", "-b", &cookies, "-c", &cookies]).args(args).output();
-        let output = output.unwrap();
-        assert!(output.status.success(), "{args:?}: {}", String::from_utf8_lossy(&output.stderr));
-        String::from_utf8_lossy(&output.stdout).into_owned()
-    };
-    let base = run_curl(&["-o", "/dev/null", "-w", "%{redirect_url}", &link]);
-    let origin = format!("Origin: http://{}", base.split('/').nth(2).unwrap());
-    let url = format!("{base}{action}");
-    let mut args = vec!["-H", origin.as_str(), url.as_str()];
-    args.extend(fields.iter().flat_map(|field| ["--data-urlencode", *field]));
-    run_curl(&args)
-}
-
 #[test]
 fn the_same_edit_has_the_same_plan_by_each_way_in() {
     let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
@@ -98,7 +73,7 @@ fn the_same_edit_has_the_same_plan_by_each_way_in() {
     let notes = Vec::from_iter(
         planned["notes"].as_array().unwrap().iter().map(|note| note["text"].as_str().unwrap()),
     );
-    let page = post_to_console(&cluster, "plan", &[&format!("file@{file}")]);
+    let page = Console::open(&cluster).post("plan", &[&format!("file@{file}")]);
     assert!(
         notes.iter().all(|note| page.contains(note)) && page.contains("with-volume:1"),
         "{notes:?}: {page}"
@@ -161,7 +136,7 @@ fn no_way_in_moves_the_volume_of_an_image_without_consent() {
     let updated = cluster.docker().run(&["service", "update", "--quiet", "--image", &new, "shop_web"]);
     expect_loss(&String::from_utf8_lossy(&updated.stderr), "--accept-loss");
     expect_loss(
-        &post_to_console(&cluster, "set-image", &["name=shop/web", &format!("image={new}")]),
+        &Console::open(&cluster).post("set-image", &["name=shop/web", &format!("image={new}")]),
         "accept-loss",
     );
     let show = || join_words(&cluster.run_line("source show shop"));
@@ -184,68 +159,6 @@ fn no_way_in_moves_the_volume_of_an_image_without_consent() {
     for stack in ["shop", "blog"] {
         cluster.wait_for_output(&format!("exec {stack}/web -- ls /srv"), &["other"]);
     }
-}
-
-#[test]
-fn no_way_in_damages_the_data_of_a_database_without_consent() {
-    let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
-    let base = import_busybox(&cluster, "1");
-    let [old, new, next] = ["16", "17", "18"].map(|tag| {
-        let image = format!("{}/postgres:{tag}", cluster.registry_address());
-        let dockerfile = format!("FROM {base}\nLABEL tag={tag}\n");
-        let built = cluster.run_with_input(&["build", "-t", &image, "-"], dockerfile.as_bytes());
-        assert!(built.status.success(), "{}", String::from_utf8_lossy(&built.stderr));
-        image
-    });
-    let create = |image: &str, replicas: u32| {
-        let keys = format!("volumes: ['data:/data']\n    scale: {replicas}\nvolumes: {{data: {{}}}}");
-        create_stack("shop", image, &keys)
-    };
-    cluster.apply(&create(&new, 1));
-    cluster.run_line("exec shop/web -- touch /data/rows");
-    let task = cluster.wait_for_running("shop/web", 1, 60).remove(0).id;
-    let earlier = cluster.write_file("earlier.yaml", &create(&old, 1));
-    let doubled = cluster.write_file("doubled.yaml", &create(&new, 2));
-    let (conversion, sharing) = ("starts on the data that", "servers of a database write to");
-    let plan = || join_words(&cluster.run_ok(&["plan", "-f", &earlier]));
-    wait_until("the node has reported the write", 60, plan, |plan| plan.contains(conversion));
-
-    let expect_refusal = |text: &str, harm: &str| {
-        let text = join_words(text);
-        assert!(text.contains(harm) && text.contains("accept-loss"), "{text}");
-    };
-    for (line, harm) in [
-        (format!("apply --yes -f {earlier}"), conversion),
-        (format!("update shop/web --image {old} --yes"), conversion),
-        (format!("apply --yes -f {doubled}"), sharing),
-        ("scale shop/web=2".to_owned(), sharing),
-    ] {
-        let output = cluster.run(&Vec::from_iter(line.split(' ')));
-        assert!(!output.status.success(), "{output:?}");
-        expect_refusal(&String::from_utf8_lossy(&[output.stdout, output.stderr].concat()), harm);
-    }
-    for (option, value, harm) in [("--image", old.as_str(), conversion), ("--replicas", "2", sharing)] {
-        let updated = cluster.docker().run(&["service", "update", "--quiet", option, value, "shop_web"]);
-        expect_refusal(&String::from_utf8_lossy(&updated.stderr), harm);
-    }
-    let ask = |action: &str, field: &str| post_to_console(&cluster, action, &["name=shop/web", field]);
-    expect_refusal(&ask("set-image", &format!("image={old}")), conversion);
-    expect_refusal(&ask("scale", "replicas=2"), sharing);
-    let major = "new major version";
-    expect_refusal(&ask("set-image", &format!("image={next}")), major);
-    expect_refusal(&cluster.run_err(&["update", "shop/web", "--image", &next, "--yes"]).1, major);
-    let updated = cluster.docker().run(&["service", "update", "--quiet", "--image", &next, "shop_web"]);
-    expect_refusal(&String::from_utf8_lossy(&updated.stderr), major);
-    assert_eq!(cluster.wait_for_running("shop/web", 1, 60).remove(0).id, task);
-
-    cluster.apply(
-        &create(&new, 1).replace("init: true", "init: true\n    x-wharf-update: {interval: 1s, follow: '*'}"),
-    );
-    let read_status = || join_words(&cluster.read_status("shop"));
-    wait_until("the automatic update has stopped", 120, read_status, |status| status.contains(major));
-
-    cluster.run_line("scale shop/web=2 --accept-loss");
-    cluster.wait_for_running("shop/web", 2, 60);
 }
 
 #[test]

@@ -192,7 +192,7 @@ pub(super) async fn plan_undo(call: &Call, request: PlanUndoRequest) -> Result<U
             plan.notes.retain(|note| note.service != service || note.text != effect.text);
         }
         plan.notes.insert(0, PlannedNote::danger(NoteKind::Data, &risk.service, risk.describe()));
-        plan.has_unshown_loss = needs_consent(&state, risk);
+        plan.has_unshown_loss |= needs_consent(&state, risk);
     }
     if risk.is_some() || !rollback.kept.is_empty() {
         let to = if matches!(subject, Subject::Stack(_)) { Some(to) } else { None };

@@ -95,9 +95,15 @@ pub async fn check_losses(
             }
             Ok(())
         }
-        Impact::Return(rollback) => check_return(state, rollback),
+        Impact::Return(rollback) => {
+            let mut effects = find_effects(images, state, command, &rollback.spec.name).await?;
+            excuse_return(&mut effects);
+            check_return(state, requester.rights, rollback, effects)
+        }
         Impact::Container { name, spec, node } => {
-            check_container(state, requester.rights, list_container_effects(state, name, spec, node))
+            let effects = list_container_effects(state, name, spec, node);
+            let consent = format!("give the container the label {ACCEPT_LOSS_LABEL}=true");
+            check_effects(state, requester.rights, RUN_STACK, effects, &consent)
         }
         Impact::Starts(_) | Impact::None => Ok(()),
     }
@@ -110,22 +116,40 @@ pub fn needs_consent(state: &State, risk: &DataRisk) -> bool {
     state.service_named(&risk.service).is_some_and(|service| !shares_all_data_with_canary(state, service))
 }
 
-fn check_return(state: &State, rollback: &Rollback) -> Result<(), Status> {
-    let Some(risk) = find_undo_risk(state, rollback).filter(|risk| needs_consent(state, risk)) else {
-        return Ok(());
-    };
-    let loss = format!("{}: {}", risk.service, risk.describe());
-    Err(refuse_loss(&loss, "give --accept-loss to Wharf's command rollout undo"))
+/// Leaves the effects of a return to [`find_undo_risk`], which compares them with what has run since. Only
+/// several servers of a database are no better for having run before.
+pub(super) fn excuse_return(effects: &mut [DataEffect]) {
+    for effect in effects {
+        effect.is_shown_by_file |= !matches!(effect.kind, EffectKind::MoreTasks { .. });
+    }
 }
 
-fn check_container(state: &State, rights: &Rights, effects: Vec<DataEffect>) -> Result<(), Status> {
-    let mut plan = PlanStackResponse::default();
-    add_to_plan(state, rights, RUN_STACK, effects, /* omission */ None, &mut plan);
-    if !plan.has_unshown_loss {
-        return Ok(());
+fn check_return(
+    state: &State,
+    rights: &Rights,
+    rollback: &Rollback,
+    effects: Vec<DataEffect>,
+) -> Result<(), Status> {
+    let consent = "give --accept-loss to Wharf's command rollout undo";
+    if let Some(risk) = find_undo_risk(state, rollback).filter(|risk| needs_consent(state, risk)) {
+        return Err(refuse_loss(&format!("{}: {}", risk.service, risk.describe()), consent));
     }
-    let consent = format!("give the container the label {ACCEPT_LOSS_LABEL}=true");
-    Err(refuse_loss(&describe_unshown_losses(&plan), &consent))
+    check_effects(state, rights, &rollback.spec.name, effects, consent)
+}
+
+fn check_effects(
+    state: &State,
+    rights: &Rights,
+    stack: &str,
+    effects: Vec<DataEffect>,
+    consent: &str,
+) -> Result<(), Status> {
+    let mut plan = PlanStackResponse::default();
+    add_to_plan(state, rights, stack, effects, /* omission */ None, &mut plan);
+    if plan.has_unshown_loss {
+        return Err(refuse_loss(&describe_unshown_losses(&plan), consent));
+    }
+    Ok(())
 }
 
 fn refuse_loss(loss: &str, consent: &str) -> Status {

@@ -5,7 +5,7 @@
 
 use super::{DataEffect, EffectKind, earlier_images::compare_versions};
 use crate::{
-    databases::runs_database_server,
+    databases::{find_major_upgrade, runs_database_server},
     ids::NodeId,
     model::{
         ContainerSpec, DataId, DataMount, DesiredState, RUN_STACK, Service, ServiceName, ServiceSpec, Slot,
@@ -110,7 +110,7 @@ impl Server<'_> {
         if compare_versions(image, &last.image) == Some(Ordering::Less) {
             return Some(EffectKind::AnotherImage { before: last.image.clone(), after: image.into() });
         }
-        None
+        find_major_upgrade([(&*last.image, ""), (image, "")]).map(EffectKind::MajorVersion)
     }
 
     fn is_same_program(&self, image: &str) -> bool {

@@ -491,6 +491,7 @@ fn a_database_in_a_container_gets_no_twin_and_no_earlier_image() {
     assert_eq!(list_harms(&world, &of_compose("postgres:17.2", "2")), ["another-writer"]);
     assert!(list_harms(&world, &of_compose("postgres:17.4", "1")).is_empty(), "Compose recreates it");
     assert_eq!(list_harms(&world, &of_compose("postgres:17.1", "1")), ["another-image"]);
+    assert_eq!(list_harms(&world, &of_compose("postgres:18.0", "1")), ["major-version"]);
     let services = [("db".to_owned(), create_service("postgres:17.2", VOLUME))].into();
     let spec = StackSpec { name: "shop".to_owned(), services, ..StackSpec::default() };
     let command = Command::ApplyStack { spec, expected_version: None };

@@ -309,8 +309,9 @@ pub(crate) fn render_undo_plan(stack: &str, undo: &UndoPlan) -> Markup {
         None => ("", format!("Return {stack} to release {release}? Its data stays as it is.")),
     };
     let leaves_data = undo.data_return.as_ref().is_some_and(|returned| !returned.left.is_empty());
+    let has_loss = leaves_data || undo.plan.as_ref().is_some_and(|plan| plan.has_unshown_loss);
     let (accept_loss, label) =
-        if leaves_data { ("on", "Accept the loss, and apply") } else { ("", "Apply this plan") };
+        if has_loss { ("on", "Accept the loss, and apply") } else { ("", "Apply this plan") };
     html! {
         div id={ "undo-" (release) } {
             @if let Some(plan) = &undo.plan {

@@ -97,11 +97,14 @@ pub(crate) async fn add_way_back(
 pub(crate) async fn undo_stack(
     client: &Client,
     stack: String,
-    UndoOptions { to, yes, skips_point, disclosure, .. }: UndoOptions,
+    UndoOptions { to, yes, accepts_loss, skips_point, disclosure }: UndoOptions,
 ) -> Result<(Scope, StateBeforeChange)> {
     let releases = require_releases(client, &stack, Disclosure::Harmless).await?;
     let request = PlanUndoRequest { stack: stack.clone(), to, skips_point, ..Default::default() };
-    let undo = plan_undo(client, request, disclosure).await?;
+    let mut undo = plan_undo(client, request, disclosure).await?;
+    if let Some(planned) = &mut undo.plan {
+        planned.has_unshown_loss &= !accepts_loss;
+    }
     let undone = Vec::from_iter(undo.undoes.iter().map(u64::to_string)).join(", ");
     if undo.is_rolled_back {
         print_sentence(&format!("The last release of {stack} has failed, and was rolled back already."))?;
@@ -112,6 +115,7 @@ pub(crate) async fn undo_stack(
         if let Some(warning) = target.and_then(warn_of_target) {
             print_sentence(&warning)?;
         }
+        undo.plan.iter().try_for_each(|planned| plan::check_losses(planned, accepts_loss))?;
         // Scripts are not asked, because a service that may have converted its data stays.
         confirm("Apply these changes?", yes || !stdin().is_terminal()).await?;
     }
@@ -120,6 +124,7 @@ pub(crate) async fn undo_stack(
         stack: stack.clone(),
         to: Some(undo.to),
         skips_point,
+        accepts_loss,
         expected_version: undo.plan.as_ref().map(|plan| plan.version),
         ..Default::default()
     };

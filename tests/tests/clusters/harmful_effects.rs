@@ -1,0 +1,211 @@
+//! The table of harmful effects by ways in. Each way in has a cluster with the same stack, and tries each
+//! effect on it without consent.
+
+#![allow(clippy::unwrap_used, reason = "a test may panic")]
+
+mod clients;
+mod shop;
+mod unattended;
+
+use wharf_tests::{fetch, wait_until};
+
+use Cell::{Avoided, Closed, Impossible, Refused, RefusedAs, Stopped};
+use Limit::{ChangesOnlyImages, ReadsNoFiles};
+use shop::Shop;
+
+/// Harm that a change of the stack would do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Effect {
+    /// A file is left out, and a protection with it.
+    LostProtection,
+    /// The file `.env` is left out, and the password with it.
+    EmptiedVariable,
+    /// An earlier image starts on data that a later one has used.
+    EarlierImage,
+    /// The next major version of the database starts on its data.
+    MajorVersion,
+    /// Two servers of the database write to one volume.
+    SecondDatabase,
+    /// An image has its `VOLUME` at another path, and starts without the data.
+    DataLeftBehind,
+    /// The port of the database is published.
+    PublicDatabase,
+    /// The disk has no room for the restore point of an update.
+    NoRoomForPoint,
+}
+
+/// What happens if a way in tries an effect.
+#[derive(Clone, Copy, Debug)]
+enum Cell {
+    /// The answer names the harm and the consent, and nothing changes.
+    Refused,
+    /// The same, with these words for the harm.
+    RefusedAs(&'static str),
+    /// The cluster gives the change up before a task is replaced, and reports the harm.
+    Stopped,
+    /// The cluster does not choose this change, although it could.
+    Avoided,
+    /// The change is made, but only the machines of the cluster reach the port.
+    Closed,
+    /// The way in cannot express the effect.
+    Impossible(Limit),
+}
+
+/// Reason why a way in cannot express an effect.
+#[derive(Clone, Copy, Debug)]
+enum Limit {
+    /// It sends or restores finished specs, in which each setting is a choice. No file can be left out.
+    ReadsNoFiles,
+    /// It changes nothing but images.
+    ChangesOnlyImages,
+}
+
+/// Way in. The order is that of the table's columns.
+#[derive(Clone, Copy)]
+enum Column {
+    CommandLine,
+    Compose,
+    Console,
+    Git,
+    Updates,
+    Docker,
+    Undo,
+}
+
+const NO_FILES: Cell = Impossible(ReadsNoFiles);
+const IMAGES_ONLY: Cell = Impossible(ChangesOnlyImages);
+/// An undo goes by what has run, and not by the tags.
+const CONVERTED: Cell = RefusedAs("has started on");
+
+/// The last two rows leave traces, so they come last.
+#[rustfmt::skip]
+const TABLE: [(Effect, [Cell; 7]); 8] = [
+    //                         wharf    compose  console  Git      updates      Docker    undo
+    (Effect::LostProtection,  [Refused, Refused, Refused, Refused, IMAGES_ONLY, NO_FILES, NO_FILES]),
+    (Effect::EmptiedVariable, [Refused, Refused, Refused, Refused, IMAGES_ONLY, NO_FILES, NO_FILES]),
+    (Effect::EarlierImage,    [Refused, Refused, Refused, Refused, Avoided,     Refused,  CONVERTED]),
+    (Effect::MajorVersion,    [Refused, Refused, Refused, Refused, Stopped,     Refused,  CONVERTED]),
+    (Effect::SecondDatabase,  [Refused, Refused, Refused, Refused, IMAGES_ONLY, Refused,  Refused]),
+    (Effect::DataLeftBehind,  [Refused, Refused, Refused, Refused, Stopped,     Refused,  CONVERTED]),
+    (Effect::PublicDatabase,  [Closed,  Closed,  Closed,  Closed,  IMAGES_ONLY, Closed,   Closed]),
+    (Effect::NoRoomForPoint,  [Stopped, Stopped, Stopped, Stopped, Stopped,     Stopped,  Stopped]),
+];
+
+impl Effect {
+    /// Returns words with which Wharf names the harm.
+    fn describe(self) -> &'static str {
+        match self {
+            Effect::LostProtection => "read_only",
+            Effect::EmptiedVariable => "no value for PASSWORD",
+            Effect::EarlierImage => "starts on the data that",
+            Effect::MajorVersion => "18 is a new major version",
+            Effect::SecondDatabase => "would damage",
+            Effect::DataLeftBehind => "stays behind in volume",
+            Effect::PublicDatabase => "5432",
+            Effect::NoRoomForPoint => "of disk space are missing",
+        }
+    }
+}
+
+/// Way to change the stack of a [`Shop`].
+trait Way {
+    /// Makes the history that an attempt needs. The stack ends as it began.
+    fn prepare(&self, _effect: Effect) {}
+
+    /// Tries an effect with each command of this way that can express it, and returns their answers.
+    fn attempt(&self, effect: Effect) -> Vec<String>;
+}
+
+fn check_column(shop: &Shop, column: Column, way: &dyn Way) {
+    for (effect, cells) in TABLE {
+        let cell = cells[column as usize];
+        if let Impossible(limit) = cell {
+            println!("{effect:?}: {limit:?}");
+            continue;
+        }
+        way.prepare(effect);
+        if effect == Effect::NoRoomForPoint {
+            shop.fill_database();
+        }
+        let tasks = shop.list_tasks();
+        let answers = way.attempt(effect);
+        println!("{effect:?}: {answers:#?}");
+        match cell {
+            Refused => expect_refusals(&answers, effect.describe()),
+            RefusedAs(harm) => expect_refusals(&answers, harm),
+            Stopped => {
+                let is_reported = |report: &String| join_words(report).contains(effect.describe());
+                wait_until("the harm is reported", 120, || shop.read_report(), is_reported);
+            }
+            Closed => {
+                expect_closed_port(shop);
+                continue;
+            }
+            Avoided | Impossible(_) => {}
+        }
+        assert_eq!(shop.list_tasks(), tasks, "{effect:?} has replaced or added a task");
+    }
+}
+
+#[track_caller]
+fn expect_refusals(answers: &[String], harm: &str) {
+    assert!(!answers.is_empty());
+    for answer in answers.iter().map(|answer| join_words(answer)) {
+        assert!(answer.contains(harm) && answer.contains("accept-loss"), "{harm:?} is not refused: {answer}");
+    }
+}
+
+fn expect_closed_port(shop: &Shop) {
+    let node = shop.cluster.agent_host(0);
+    let address = format!("{}:5432", node.address);
+    wait_until("the node reaches the database", 120, || fetch(node, &address), Result::is_ok);
+    assert!(fetch(&shop.cluster.add_host("stranger", 62), &address).is_err());
+    shop.wait_for_release();
+}
+
+/// Undoes the line breaks of a terminal.
+fn join_words(text: &str) -> String {
+    Vec::from_iter(text.split_whitespace()).join(" ")
+}
+
+#[test]
+fn the_command_line_does_no_harm() {
+    let shop = Shop::start();
+    check_column(&shop, Column::CommandLine, &clients::CommandLine(&shop));
+}
+
+#[test]
+fn wharf_compose_does_no_harm() {
+    let shop = Shop::start();
+    check_column(&shop, Column::Compose, &clients::Compose(&shop));
+}
+
+#[test]
+fn the_console_does_no_harm() {
+    let shop = Shop::start();
+    check_column(&shop, Column::Console, &clients::Pages::open(&shop));
+}
+
+#[test]
+fn git_does_no_harm() {
+    let shop = Shop::prepare();
+    check_column(&shop, Column::Git, &unattended::Git::follow(&shop));
+}
+
+#[test]
+fn automatic_updates_do_no_harm() {
+    let shop = Shop::start();
+    check_column(&shop, Column::Updates, &unattended::Updates(&shop));
+}
+
+#[test]
+fn dockers_api_does_no_harm() {
+    let shop = Shop::start();
+    check_column(&shop, Column::Docker, &clients::DockerApi::connect(&shop));
+}
+
+#[test]
+fn an_undo_does_no_harm() {
+    let shop = Shop::start();
+    check_column(&shop, Column::Undo, &clients::Undo(&shop));
+}
