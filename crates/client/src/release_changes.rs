@@ -18,6 +18,7 @@ use wharf_proto::{
     },
 };
 use wharf_units::text::quote_value;
+use wharf_units::to_utc;
 
 /// Longest wait for the nodes. A history does not fail for lack of their answers.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -72,10 +73,9 @@ async fn collect_builds(client: &Client, digests: &BTreeSet<&str>, builds: &mut 
 /// Returns the version and the date (in UTC) of an image, as far as it names them. `built` is in seconds.
 #[must_use]
 pub fn describe_build(version: &str, built: u64) -> Option<String> {
-    let date = (1..END_OF_DATES).contains(&built).then(|| {
-        let time = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(built));
-        time.to_string().replace('T', " ").chars().take("2026-02-13 09:30".len()).collect::<String>()
-    });
+    let date = (1..END_OF_DATES)
+        .contains(&built)
+        .then(|| to_utc(UNIX_EPOCH + Duration::from_secs(built)).strftime("%F %R").to_string());
     match (version, date) {
         ("", date) => date.map(|date| format!("build of {date}")),
         (version, None) => Some(quote_value(version)),

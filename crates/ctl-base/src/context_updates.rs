@@ -16,6 +16,7 @@ use wharf_client::{
     addresses::{fetch_addresses, merge_addresses},
 };
 use wharf_identity::{Connected, CredentialsCell, Dialer, Role};
+use wharf_units::format_utc;
 
 /// Set once this process has sent a write. The message after Ctrl+C then says that the cluster continues.
 pub(crate) static HAS_WRITTEN: AtomicBool = AtomicBool::new(false);
@@ -84,7 +85,7 @@ impl Hooks for ContextUpdates {
             Origin::SavedLogin | Origin::Environment(_) => "run",
         };
         let context = &self.context;
-        let end = humantime::format_rfc3339_seconds(current.not_after());
+        let end = format_utc(current.not_after());
         let message = format!(
             "the login of context {context} expired at {end}; {advice}: wharf auth login --context {context}"
         );

@@ -13,9 +13,6 @@ use crate::role::{Identity, IdentityError};
 /// Largest size of a certificate that is parsed, in bytes. Valid certificates are much smaller.
 const MAX_CERTIFICATE_SIZE: usize = 16 * 1024;
 
-/// End of the year 9999, the last time that X.509 can represent.
-const LAST_SECOND: u64 = 253_402_300_799;
-
 /// Content of a member's certificate. Parsing does not verify the signature, which is done by TLS or
 /// [`crate::Credentials::from_pem`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -133,13 +130,6 @@ fn read_single_value<'a>(
 fn to_system_time(seconds: i64) -> Result<SystemTime, CertificateError> {
     let seconds = u64::try_from(seconds).map_err(|_| CertificateError::Validity)?;
     Ok(UNIX_EPOCH + Duration::from_secs(seconds))
-}
-
-/// Formats a time for messages.
-pub(crate) fn format_time(time: SystemTime) -> String {
-    // Formatting panics for times before 1970 and fails after 9999.
-    let seconds = time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs().min(LAST_SECOND);
-    humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(seconds)).to_string()
 }
 
 /// Reason why a certificate does not belong to a Wharf cluster.

@@ -12,8 +12,9 @@ use rustls_pki_types::ServerName;
 use tokio::net::{TcpStream, lookup_host};
 use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel, Endpoint, Uri};
+use wharf_units::format_utc;
 
-use crate::certificate::{Leaf, format_time};
+use crate::certificate::Leaf;
 use crate::client_stream::ClientStream;
 use crate::credentials::{Credentials, CredentialsCell};
 use crate::explain::{describe_tls_error, find_cause};
@@ -134,8 +135,8 @@ impl DialTarget {
             && credentials.is_expired(now)
         {
             return Err(DialError::Expired {
-                since: format_time(credentials.not_after()),
-                now: format_time(now),
+                since: format_utc(credentials.not_after()),
+                now: format_utc(now),
             });
         }
         // The lookup is a step of its own, because its errors have no kind that tells them from others.

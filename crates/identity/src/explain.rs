@@ -5,8 +5,8 @@ use std::error::Error as StdError;
 use std::io;
 
 use rustls::{AlertDescription, CertificateError, Error};
+use wharf_units::format_utc;
 
-use crate::certificate::format_time;
 use crate::client_stream::find_certificate_rejection;
 use crate::dial::DialError;
 use crate::pin::find_pin_error;
@@ -72,7 +72,7 @@ pub(crate) fn describe_tls_error(error: &Error) -> String {
 /// Describes why the certificate of the other side is not accepted.
 fn describe_certificate_error(error: &CertificateError) -> String {
     let format = |time: &rustls_pki_types::UnixTime| {
-        format_time(std::time::UNIX_EPOCH + std::time::Duration::from_secs(time.as_secs()))
+        format_utc(std::time::UNIX_EPOCH + std::time::Duration::from_secs(time.as_secs()))
     };
     match error {
         CertificateError::Expired => "its certificate has expired, by this machine's clock".to_owned(),

@@ -4,8 +4,8 @@
 use std::time::SystemTime;
 
 use tonic::Status;
+use wharf_units::format_utc;
 
-use crate::certificate::format_time;
 use crate::role::Role;
 use crate::token::TokenSecret;
 
@@ -36,7 +36,7 @@ pub fn check_token(
         return Err(TokenRejection::WrongRole { role, token: token.role });
     }
     match token.expires {
-        Some(since) if now >= since => Err(TokenRejection::Expired { role, since: format_time(since) }),
+        Some(since) if now >= since => Err(TokenRejection::Expired { role, since: format_utc(since) }),
         _ => Ok(()),
     }
 }

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use tonic::{Request, Status};
+use wharf_units::format_utc;
 
-use crate::certificate::{Leaf, format_time};
+use crate::certificate::Leaf;
 use crate::listener::{AcceptedStream, Admission};
 use crate::role::{Identity, Role};
 use crate::tcp::TcpMonitor;
@@ -103,7 +104,7 @@ fn authorize<'a>(leaf: Option<&'a Leaf>, allowed: &[Role], now: SystemTime) -> R
     if now > *not_after {
         return Err(Status::unauthenticated(format!(
             "the certificate of {identity} expired at {} by this controller's clock; if the clock is right, {}",
-            format_time(*not_after),
+            format_utc(*not_after),
             identity.role.renewal_advice()
         )));
     }

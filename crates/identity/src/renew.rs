@@ -21,8 +21,8 @@ use tracing::{info, warn};
 use wharf_proto::v1::certificate_api_client::CertificateApiClient;
 use wharf_proto::v1::identity_api_client::IdentityApiClient;
 use wharf_proto::v1::{ConfirmAuthorityRequest, RenewRequest};
+use wharf_units::format_utc;
 
-use crate::certificate::format_time;
 use crate::credentials::{Credentials, CredentialsCell};
 use crate::dial::DialError;
 use crate::dialer::Dialer;
@@ -86,7 +86,7 @@ async fn keep_renewing(cell: &CredentialsCell, directory: &IdentityDirectory, di
         match renew_through(dialer, &current).await {
             Ok(renewed) => {
                 failures = 0;
-                info!(identity = %renewed.identity(), until = format_time(renewed.not_after()), "renewed the certificate");
+                info!(identity = %renewed.identity(), until = format_utc(renewed.not_after()), "renewed the certificate");
                 // The new certificate is used even if it cannot be saved, because the old one will expire
                 // anyway.
                 cell.set(renewed.clone());
@@ -96,7 +96,7 @@ async fn keep_renewing(cell: &CredentialsCell, directory: &IdentityDirectory, di
             }
             Err(error) => {
                 failures += 1;
-                let until = format_time(current.not_after());
+                let until = format_utc(current.not_after());
                 warn!(identity = %current.identity(), %error, until, failures, "cannot renew the certificate; retrying");
                 let mut delay = calculate_retry_delay(current.lifetime(), failures);
                 if cell.is_outdated() {

@@ -106,8 +106,5 @@ fn the_manual_lists_the_metrics() {
     }
     let left: Vec<&str> = metrics.iter().map(|metric| metric.name.as_str()).collect();
     assert!(left.is_empty(), "add the prefixes of {left:?} to a line {MARKER:?} in docs/metric-names.md");
-    if std::env::var_os("UPDATE_EXPECT").is_some() {
-        return fs::write(path, current).unwrap();
-    }
-    assert!(page == current, "run this test with UPDATE_EXPECT=1 to update docs/metric-names.md");
+    expect_test::expect_file![path].assert_eq(&current);
 }

@@ -13,6 +13,7 @@ use wharf_routes::{
     control::{CLIENT_LEFT, DURATION_BUCKETS, Entrance, PROBLEM_FIELD, RequestCounts, RequestKind},
     table::AccessLog,
 };
+use wharf_units::to_utc;
 
 use crate::{
     actions::InFlight,
@@ -140,8 +141,8 @@ impl Record {
             line.extend_from_slice(start.as_bytes());
             serde_json::to_writer(line, &number)
         };
-        let started = humantime::format_rfc3339_millis(SystemTime::now() - duration);
-        write!(line, r#"{{"StartUTC":"{started}""#)?;
+        let started = to_utc(SystemTime::now() - duration);
+        write!(line, r#"{{"StartUTC":"{started:.3}""#)?;
         line.extend_from_slice(br#","ClientHost":"#);
         serde_json::to_writer(&mut *line, &self.address)?;
         write!(line, r#","RequestProtocol":"{:?}""#, self.version)?;
@@ -195,7 +196,7 @@ pub(crate) fn log_refused_connection(
     problem: &str,
 ) {
     let request = format_request_fields(start);
-    let time = humantime::format_rfc3339_millis(SystemTime::now());
+    let time = to_utc(SystemTime::now());
     let entrance = entrance.name();
     let problem = serde_json::Value::from(problem);
     let mut log = worker.log.lock();
@@ -203,7 +204,7 @@ pub(crate) fn log_refused_connection(
         // Writing to memory cannot fail.
         let _ = writeln!(
             log,
-            r#"{{"StartUTC":"{time}","ClientHost":"{address}","entryPointName":"{entrance}"{request},"DownstreamStatus":{status}{PROBLEM_FIELD}{problem}}}"#
+            r#"{{"StartUTC":"{time:.3}","ClientHost":"{address}","entryPointName":"{entrance}"{request},"DownstreamStatus":{status}{PROBLEM_FIELD}{problem}}}"#
         );
     }
 }

@@ -13,6 +13,7 @@ mod quantities;
 mod signals;
 pub mod text;
 mod text_file;
+mod times;
 
 pub use command_line::CommandLine;
 pub use ignore_file::parse_ignore_file;
@@ -26,3 +27,4 @@ pub use quantities::{
 };
 pub use signals::{MAX_SIGNAL, SIGNAL_NAMES, UnknownSignal, parse_signal, signal_name};
 pub use text_file::{MAX_TEXT_BYTES, read_text};
+pub use times::{format_utc, to_utc};

@@ -3,7 +3,7 @@
 
 use super::build_full_parser;
 use clap::Command;
-use std::{collections::BTreeSet, fs, path::Path};
+use std::{collections::BTreeSet, path::Path};
 
 const INTRODUCTION: &str = "# Commands
 
@@ -84,16 +84,12 @@ fn no_command_or_flag_disappears() {
     let mut current = format!("{INTRODUCTION}\n## `wharf`\n\n```text\n{help}```\n");
     append_subcommands(&mut command, &find_global_options(&help), &mut current);
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/commands.md");
-    if std::env::var_os("UPDATE_EXPECT").is_some() {
-        return fs::write(&path, current).expect("the file is writable");
-    }
-    let expected = fs::read_to_string(&path).expect("the file exists");
+    let page = expect_test::expect_file![path];
     let removed: Vec<String> =
-        commands_and_flags(&expected).difference(&commands_and_flags(&current)).cloned().collect();
-    assert!(removed.is_empty(), "scripts may use these commands and flags: {removed:#?}");
-    let difference = expected.lines().zip(current.lines()).find(|(expected, current)| expected != current);
+        commands_and_flags(&page.data()).difference(&commands_and_flags(&current)).cloned().collect();
     assert!(
-        expected == current,
-        "the help has changed; to accept it, run this test with UPDATE_EXPECT=1. First difference: {difference:?}"
+        removed.is_empty(),
+        "scripts may use these commands and flags; to remove them anyway, delete them from docs/commands.md: {removed:#?}"
     );
+    page.assert_eq(&current);
 }

@@ -7,6 +7,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use serde_json::json;
 use wharf_image::formats::digest::Digest;
+use wharf_units::format_utc;
 
 use super::{ApiResult, FILTERS_APPLIED, json_response, set_header};
 use crate::error::{ApiError, Code};
@@ -73,7 +74,7 @@ pub(super) async fn list_untagged(storage: &Storage, repo: &RepoName, query: Pag
     let more = manifests.len() > n;
     manifests.truncate(n);
     let entries = manifests.iter().map(|manifest| {
-        let pushed = humantime::format_rfc3339_seconds(manifest.pushed).to_string();
+        let pushed = format_utc(manifest.pushed);
         json!({"digest": manifest.digest.to_string(), "size": manifest.size, "pushed": pushed})
     });
     let response = json_response(&json!({"name": repo.as_str(), "manifests": entries.collect::<Vec<_>>()}));

@@ -9,6 +9,7 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
+use wharf_units::format_utc;
 
 use super::args::{GcArgs, RetentionArgs, ServeArgs, StoreArgs};
 use super::membership;
@@ -95,7 +96,7 @@ async fn check_clusters(storage: &Storage, cluster: Option<&Cluster>) -> Result<
 pub(crate) async fn list_untagged(repository: &RepoName, store: &StoreArgs) -> Result<()> {
     let storage = Storage::open_shared(&store.location(), Limits::default()).await?;
     for image in storage.untagged(repository).await? {
-        println!("{} {} {}", image.digest, image.size, humantime::format_rfc3339_seconds(image.pushed));
+        println!("{} {} {}", image.digest, image.size, format_utc(image.pushed));
     }
     Ok(())
 }

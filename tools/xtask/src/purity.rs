@@ -10,7 +10,7 @@ use std::path::Path;
 
 /// Pure crates, with the directory and the allowed dependencies of each.
 const PURE_CRATES: [(&str, &str, &[&str]); 5] = [
-    ("wharf-units", "crates/units", &["encoding_rs", "serde", "thiserror"]),
+    ("wharf-units", "crates/units", &["encoding_rs", "jiff", "serde", "thiserror"]),
     ("wharf-standby", "crates/standby", &["anyhow", "serde", "wharf-cluster"]),
     ("wharf-routes", "crates/routes", &["anyhow", "ipnet", "regex-syntax", "serde", "wharf-units"]),
     (

@@ -1,7 +1,7 @@
 //! gRPC service of the audit log: admins read and follow its entries and set the log server, and followers
 //! send their entries to the leader.
 
-use std::{fmt::Write, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -28,6 +28,7 @@ use wharf_proto::v1::{
     ReadAuditRequest, SetAuditServerRequest, WriteResponse,
     audit_api_server::{AuditApi, AuditApiServer},
 };
+use wharf_units::to_utc;
 
 /// Largest number of entries in a message. The largest entries then still fit into one.
 const ENTRIES_PER_MESSAGE: usize = 256;
@@ -48,9 +49,7 @@ impl AuditService {
 
 pub(super) fn convert_record(state: &State, record: &AuditRecord) -> AuditEntry {
     let entry = record.entry.clone();
-    let mut time = String::new();
-    // The time stays empty after the year 9999.
-    let _ = write!(time, "{}", humantime::format_rfc3339_millis(clock::to_system_time(record.at)));
+    let time = format!("{:.3}", to_utc(clock::to_system_time(record.at)));
     AuditEntry {
         sequence: record.sequence,
         time,

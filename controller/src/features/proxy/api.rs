@@ -32,6 +32,7 @@ use wharf_proto::v1::{
     stream_data::Data,
 };
 use wharf_routes::host::parse_host;
+use wharf_units::format_utc;
 
 /// Longest wait for the log of a node.
 const LOG_TIMEOUT: Duration = Duration::from_secs(5);
@@ -106,8 +107,7 @@ impl ProxyApi for ProxyService {
         let pair =
             check_pair(&chain, &key).map_err(|error| Status::invalid_argument(format!("{error:#}")))?;
         if pair.validity.end <= self.core.proposer.real_time() {
-            let end =
-                humantime::format_rfc3339_seconds(crate::base::clock::to_system_time(pair.validity.end));
+            let end = format_utc(crate::base::clock::to_system_time(pair.validity.end));
             return Err(Status::invalid_argument(format!("the certificate has expired at {end}")));
         }
         let name =

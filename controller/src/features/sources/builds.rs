@@ -47,6 +47,7 @@ use wharf_proto::{
     interact::FRAME_DATA_SIZE,
     v1::{self, client_frame, interaction::What, server_frame::Frame},
 };
+use wharf_units::format_utc;
 use wharf_units::text::quote_word;
 
 /// Inputs of the builds of one commit.
@@ -225,7 +226,7 @@ impl Builder<'_> {
         if let Some(image) = self.earlier.get(&inputs_digest) {
             return Ok(BuiltImage { inputs_digest, image: image.clone(), base_image });
         }
-        request.created = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
+        request.created = format_utc(SystemTime::now());
         let pushed_name = request.names.first().cloned().unwrap_or_default();
         (self.log)(format!("Building {pushed_name}\n").as_bytes());
         let digest = self.run_build(pushed_name.clone(), request, files).await?;

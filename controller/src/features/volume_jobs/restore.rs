@@ -44,6 +44,7 @@ use wharf_cluster::{
     state::State,
 };
 use wharf_proto::v1::{NoArguments, SavedCopy, volume_step::Step};
+use wharf_units::format_utc;
 
 /// Word for the newest backup.
 pub(super) const LATEST: &str = "latest";
@@ -529,9 +530,7 @@ pub(super) fn choose_backups(
 }
 
 pub(super) fn format_time(millis: u64) -> String {
-    /// End of the year 9999. RFC 3339 cannot express later times.
-    const MAX_MILLIS: u64 = 253_402_300_799_000;
-    humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(millis.min(MAX_MILLIS))).to_string()
+    format_utc(UNIX_EPOCH + Duration::from_millis(millis))
 }
 
 #[cfg(test)]

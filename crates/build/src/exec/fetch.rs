@@ -6,10 +6,10 @@
 
 use std::io::Write;
 use std::path::PathBuf;
+use std::time::UNIX_EPOCH;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use futures::StreamExt;
-use jiff::fmt::rfc2822::DateTimeParser;
 use parking_lot::Mutex;
 use wharf_image::Digest;
 use wharf_tls::http::{find_cause, prepare_client};
@@ -123,8 +123,7 @@ fn time_path(store: &FileStore, digest: &Digest, url: &str) -> PathBuf {
 
 /// Parses a date such as `Wed, 21 Oct 2015 07:28:00 GMT`, and returns seconds since 1970.
 fn parse_http_date(text: &str) -> Option<i64> {
-    let time = DateTimeParser::new().relaxed_weekday(true).parse_timestamp(text).ok()?;
-    Some(time.as_second()).filter(|seconds| *seconds >= 0)
+    httpdate::parse_http_date(text).ok()?.duration_since(UNIX_EPOCH).ok()?.as_secs().try_into().ok()
 }
 
 #[cfg(test)]

@@ -1,8 +1,9 @@
 //! Generates the manual's list of Compose keys and the JSON schema for editors from the tables of known keys.
 //! With `UPDATE_EXPECT=1`, the tests rewrite both files.
 
+use expect_test::expect_file;
 use serde_json::{Map, Value, json};
-use std::{fs, path::Path, ptr};
+use std::{path::Path, ptr};
 use wharf_cluster::keywords::Keyword;
 use wharf_cluster::model::{CopyMode, CsiRole, Overlap, Strategy};
 use wharf_compose::schema::{Key, Kind, ROOT, Shape};
@@ -296,13 +297,7 @@ fn describe_mapping(mapping: &Mapping, all: &[Mapping]) -> Value {
 
 fn compare_with_file(name: &str, current: &str) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs").join(name);
-    if std::env::var_os("UPDATE_EXPECT").is_some() {
-        fs::write(&path, current).unwrap();
-    }
-    assert!(
-        fs::read_to_string(path).unwrap() == current,
-        "run this test with UPDATE_EXPECT=1 to update docs/{name}"
-    );
+    expect_file![path].assert_eq(current);
 }
 
 #[test]

@@ -17,8 +17,6 @@ use backon::{BackoffBuilder, ExponentialBuilder};
 use bytes::{Bytes, BytesMut};
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use jiff::civil::DateTime;
-use jiff::tz::TimeZone;
 use parking_lot::{Mutex, RwLock};
 use reqwest::header::{CONTENT_LENGTH, HeaderMap, HeaderName, RETRY_AFTER};
 use reqwest::{Client, Method, Response, StatusCode, Url};
@@ -435,15 +433,10 @@ fn parse_retry_after(headers: &HeaderMap) -> Option<Duration> {
     let value = headers.get(RETRY_AFTER)?.to_str().ok()?.trim();
     match value.parse() {
         Ok(seconds) => Some(Duration::from_secs(seconds)),
-        Err(_) => Some(parse_http_date(value)?.duration_since(SystemTime::now()).unwrap_or_default()),
+        Err(_) => {
+            Some(httpdate::parse_http_date(value).ok()?.duration_since(SystemTime::now()).unwrap_or_default())
+        }
     }
-}
-
-/// Parses a date in the formats of HTTP (RFC 9110), of which the last two are obsolete.
-fn parse_http_date(text: &str) -> Option<SystemTime> {
-    let formats = ["%a, %d %b %Y %H:%M:%S GMT", "%A, %d-%b-%y %H:%M:%S GMT", "%a %b %e %H:%M:%S %Y"];
-    let date = formats.iter().find_map(|format| DateTime::strptime(format, text).ok())?;
-    date.to_zoned_datetime(TimeZone::UTC).ok()?.timestamp().try_into().ok()
 }
 
 /// Reads a response body of at most `limit` bytes.
@@ -482,17 +475,6 @@ mod tests {
         for no in ["docker.io", "localhost.example.com:5000", "10.0.0.1", "[fe80::1]:5000"] {
             assert!(!is_loopback(no), "{no}");
         }
-    }
-
-    #[test]
-    fn parses_dates_in_all_formats_of_http() {
-        let expected = SystemTime::UNIX_EPOCH + Duration::from_secs(784_111_777);
-        for date in
-            ["Sun, 06 Nov 1994 08:49:37 GMT", "Sunday, 06-Nov-94 08:49:37 GMT", "Sun Nov  6 08:49:37 1994"]
-        {
-            assert_eq!(parse_http_date(date), Some(expected), "{date}");
-        }
-        assert_eq!(parse_http_date("soon"), None);
     }
 
     /// Requests a manifest once from a server on this machine, whose name is looked up with `names`. The

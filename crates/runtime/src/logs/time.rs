@@ -3,22 +3,18 @@
 use std::io::Write;
 use std::time::{Duration, UNIX_EPOCH};
 
+use wharf_units::to_utc;
+
 /// Appends a time given in nanoseconds since 1970.
 pub fn format(out: &mut Vec<u8>, at: u64) {
-    // Writing to a vector cannot fail, and neither can formatting: humantime supports years up to 9999, far
-    // more than a `u64` of nanoseconds.
-    let _ = write!(out, "{}", humantime::format_rfc3339_nanos(UNIX_EPOCH + Duration::from_nanos(at)));
+    // Writing to a vector cannot fail.
+    let _ = write!(out, "{:.9}", to_utc(UNIX_EPOCH + Duration::from_nanos(at)));
 }
 
 /// Parses a time in UTC and returns nanoseconds since 1970, or `None` if it is invalid.
 #[must_use]
 pub fn parse(text: &str) -> Option<u64> {
-    // humantime would accept a fraction without digits.
-    if text.ends_with(".Z") {
-        return None;
-    }
-    let time = humantime::parse_rfc3339(text).ok()?;
-    time.duration_since(UNIX_EPOCH).ok()?.as_nanos().try_into().ok()
+    text.parse::<jiff::Timestamp>().ok()?.as_nanosecond().try_into().ok()
 }
 
 #[cfg(test)]

@@ -26,6 +26,7 @@ use wharf_identity::{
     AccessTextError, AccessToken, ClientContext, ClusterUrl, LoggedIn, LoginClient, OneTimeCode, Role,
 };
 use wharf_proto::v1::authenticate_request::Proof;
+use wharf_units::format_utc;
 use wharf_units::read_text;
 
 /// Longest input in bytes. Codes and tokens are much shorter.
@@ -86,7 +87,7 @@ pub(super) async fn log_in(options: GlobalOptions<'_>, args: AuthLogin) -> Resul
         Proof::IdentityToken(token) => Some(SavedLogin { account, provider: Some(token.provider) }),
     };
     let end = if temporary_login.is_some() {
-        format!(" until {}", humantime::format_rfc3339_seconds(logged_in.credentials.not_after()))
+        format!(" until {}", format_utc(logged_in.credentials.not_after()))
     } else {
         String::new()
     };

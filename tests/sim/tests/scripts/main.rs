@@ -35,22 +35,22 @@ use controller::{access, base, core, features, leader};
 
 use std::{
     fs,
+    panic::catch_unwind,
     path::{Path, PathBuf},
 };
 
 const SCRIPT: &str = "script";
 const OUTPUT: &str = "out";
 
-/// Runs each script of a directory, and returns a message for each failure. With `rewrites`, it stores the
-/// output instead of comparing it.
-fn check_directory(directory: &Path, rewrites: bool) -> Vec<String> {
+/// Runs each script of a directory, and returns a message for each failure.
+fn check_directory(directory: &Path) -> Vec<String> {
     let entries = fs::read_dir(directory).expect("the directory exists");
     let mut paths: Vec<PathBuf> = entries.map(|entry| entry.expect("it can be listed").path()).collect();
     paths.sort();
     let has_script = paths.iter().any(|path| path.extension().is_some_and(|extension| extension == SCRIPT));
     assert!(has_script, "{} has no scripts", directory.display());
     let check = |path: &PathBuf| match path.extension().and_then(|extension| extension.to_str()) {
-        Some(SCRIPT) => check_script(path, rewrites).err(),
+        Some(SCRIPT) => check_script(path).err(),
         Some(OUTPUT) if path.with_extension(SCRIPT).exists() => None,
         Some(OUTPUT) => Some(format!("{}: has no script; delete it", path.display())),
         _ if path.ends_with("README.md") => None,
@@ -59,7 +59,7 @@ fn check_directory(directory: &Path, rewrites: bool) -> Vec<String> {
     paths.iter().filter_map(check).collect()
 }
 
-fn check_script(path: &Path, rewrites: bool) -> Result<(), String> {
+fn check_script(path: &Path) -> Result<(), String> {
     // A panic does not name its script.
     println!("running {}", path.display());
     let text = fs::read_to_string(path).map_err(|error| format!("{}: {error}", path.display()))?;
@@ -67,24 +67,15 @@ fn check_script(path: &Path, rewrites: bool) -> Result<(), String> {
         .and_then(|lines| session::run(&lines))
         .map_err(|fault| format!("{}:{}: {}", path.display(), fault.line, fault.message))?;
     let stored_path = path.with_extension(OUTPUT);
-    let place = stored_path.display();
-    if rewrites {
-        return fs::write(&stored_path, printed).map_err(|error| format!("{place}: {error}"));
-    }
-    let advice = "if the new output is correct, run this test with UPDATE_EXPECT=1";
-    let stored = fs::read_to_string(&stored_path).map_err(|error| format!("{place}: {error}; {advice}"))?;
-    if stored == printed {
-        return Ok(());
-    }
-    let equal = stored.lines().zip(printed.lines()).take_while(|(old, new)| old == new).count();
-    let [old, new] = [&stored, &printed].map(|text| text.lines().nth(equal).unwrap_or("(the end)"));
-    Err(format!("{place}:{}: differs; {advice}\n  stored:  {old}\n  printed: {new}", equal + 1))
+    // The library prints the difference and panics, but the other scripts must run, too.
+    catch_unwind(|| expect_test::expect_file![&stored_path].assert_eq(&printed))
+        .map_err(|_| format!("{}: differs, as shown above", stored_path.display()))
 }
 
 #[test]
 fn scripts_print_their_stored_output() {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts/cases");
-    let failures = check_directory(&directory, std::env::var_os("UPDATE_EXPECT").is_some());
+    let failures = check_directory(&directory);
     assert!(failures.is_empty(), "\n{}", failures.join("\n\n"));
 }
 
@@ -105,10 +96,10 @@ fn faulty_scripts_and_outputs_fail_with_their_place() {
     for (name, text) in files {
         fs::write(directory.path().join(name), text).unwrap();
     }
-    let failures = check_directory(directory.path(), /* rewrites */ false);
+    let failures = check_directory(directory.path());
     let prefix = format!("{}/", directory.path().display());
     let places = failures.iter().map(|failure| failure.strip_prefix(&prefix)?.split(": ").next());
     let expected =
-        ["changed.out:2", "edit.script:3", "misnamed.scirpt", "mistyped.script:3", "new.out", "orphan.out"];
+        ["changed.out", "edit.script:3", "misnamed.scirpt", "mistyped.script:3", "new.out", "orphan.out"];
     assert_eq!(Vec::from_iter(places), expected.map(Some), "{failures:#?}");
 }

@@ -147,13 +147,8 @@ impl<'a> Reader<'a> {
         if is_shown(&self.lines[shown.clone()], &output) {
             return output;
         }
-        if std::env::var_os("UPDATE_EXPECT").is_some() {
-            self.lines.splice(shown, output.iter().flat_map(|line| wrap_line(line, SHOWN_WIDTH.into())));
-            fs::write(&self.path, self.lines.join("\n") + "\n").unwrap();
-        } else {
-            let advice = "if this output is correct, run this test with UPDATE_EXPECT=1";
-            self.differences.push(format!("line {} shows something else; {advice}:\n{report}", shown.start));
-        }
+        eprintln!("line {} of {} shows something else:\n{report}", shown.start, self.path.display());
+        self.lines.splice(shown, output.iter().flat_map(|line| wrap_line(line, SHOWN_WIDTH.into())));
         output
     }
 
@@ -206,6 +201,9 @@ impl Drop for Reader<'_> {
         if !self.differences.is_empty() {
             eprintln!("{}", self.differences.join("\n\n"));
             assert!(std::thread::panicking(), "{} differs from the real output", self.path.display());
+        }
+        if !std::thread::panicking() {
+            expect_test::expect_file![&self.path].assert_eq(&(self.lines.join("\n") + "\n"));
         }
     }
 }

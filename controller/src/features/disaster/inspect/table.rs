@@ -2,12 +2,10 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fmt::Write as _,
     io::{self, Write},
 };
 
 use anyhow::Result;
-use humantime::format_rfc3339_seconds;
 
 use super::{Content, Inspection};
 use crate::{
@@ -20,6 +18,7 @@ use wharf_cluster::{
     model::TaskState,
     state::State,
 };
+use wharf_units::format_utc;
 
 /// Largest number of characters that are printed of a command.
 const MAX_COMMAND_CHARS: usize = 160;
@@ -165,11 +164,7 @@ fn print_table<const N: usize>(
     Ok(())
 }
 
-/// Formats a time in UTC. Times that no date can represent are printed in milliseconds since the epoch.
+/// Formats a time in UTC.
 pub(super) fn format_time(at: Timestamp) -> String {
-    let mut text = String::new();
-    match write!(text, "{}", format_rfc3339_seconds(to_system_time(at))) {
-        Ok(()) => text,
-        Err(_) => format!("{} ms", at.0),
-    }
+    format_utc(to_system_time(at))
 }

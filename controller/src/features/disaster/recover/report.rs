@@ -7,11 +7,12 @@ use std::{
     time::Duration,
 };
 
-use humantime::{format_duration, format_rfc3339_seconds};
+use humantime::format_duration;
 
 use super::{RecoveryPlan, describe_controller};
 use crate::base::clock::to_system_time;
 use wharf_cluster::{ids::Timestamp, model::Controller};
+use wharf_units::format_utc;
 
 /// Prints that there is nothing to recover.
 pub(super) fn print_nothing_to_do(out: &mut impl Write, plan: &RecoveryPlan) -> io::Result<()> {
@@ -38,11 +39,7 @@ pub(super) fn print_plan(
         describe_controller(survivor)
     )?;
     writeln!(out, "It keeps all changes in its log, up to entry {last_index}.")?;
-    writeln!(
-        out,
-        "  The last change was made at {} ({ago} ago).",
-        format_rfc3339_seconds(to_system_time(*last_change))
-    )?;
+    writeln!(out, "  The last change was made at {} ({ago} ago).", format_utc(to_system_time(*last_change)))?;
     let uncommitted = plan.last_index.saturating_sub(plan.commit_index);
     if uncommitted > 0 {
         writeln!(

@@ -28,6 +28,7 @@ use wharf_cluster::{
 };
 use wharf_codec::encode_snapshot;
 use wharf_identity::{Authority, ClientContext, Credentials, VaultKey};
+use wharf_units::format_utc;
 
 /// Replaces the contents of the data directory with the files of a new controller of the restored cluster.
 /// Returns its credentials.
@@ -87,7 +88,7 @@ pub(super) fn install(
     tracing::warn!(
         cluster = authority.cluster(),
         controller = %id,
-        taken = %humantime::format_rfc3339_seconds(clock::to_system_time(backup.header.taken_at)),
+        taken = %format_utc(clock::to_system_time(backup.header.taken_at)),
         index = backup.header.index,
         "restored the cluster from a backup; changes after that time are lost"
     );
