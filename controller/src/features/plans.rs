@@ -13,13 +13,14 @@
 //! * `points`: the restore point of a release, and what a return with the data does
 //! * `unmentioned`: services of inactive profiles, files and variables that are left out, and other projects
 //!   of one name; `protections`: what a service must not lose with them
-//! * `major_versions`: the effect of a new major version of a database
+//! * `major_versions`: the effect of a new major version of a database; `closed_routes`: sites that go down
 //! * `notes`: notes that need more than the simulation
 //! * `image_reader`: facts about images; `image_versions`: the builds behind a tag that has moved
 //!
 //! Only an [`ImageReader`] does I/O, so the plans also run without a controller.
 
 mod change;
+mod closed_routes;
 mod effects;
 mod image_reader;
 mod image_versions;
@@ -167,6 +168,7 @@ async fn create_plan(
     if matches!(change, Change::Rollback(_)) {
         effects::excuse_return(&mut data_effects);
     }
+    let closed = closed_routes::find_closed_routes(state, &command).await?;
     let (caller, _waiting) = oneshot::channel::<()>();
     let (copy, rights, now) = (state.clone(), requester.rights.clone(), requester.now);
     let simulated = run_preview(move || -> Result<_, Status> {
@@ -196,6 +198,7 @@ async fn create_plan(
         .ok_or_else(|| Status::internal("the plan failed; see the logs of the controllers"))?;
     let (mut plan, data_effects) = simulated.map_err(|error| requester.confine_error(state, error))?;
     image_versions::name_builds(images, &moved_tags, &mut plan.changes).await;
+    closed_routes::add_closed_routes(requester.rights, &stack, closed, &mut plan);
     effects::add_to_plan(state, requester.rights, &stack, data_effects, omission, &mut plan);
     plan.notes.splice(..0, deleted);
     Ok(plan)

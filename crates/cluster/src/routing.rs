@@ -13,7 +13,8 @@
 //! * `reach`: the network in which proxies reach a service; `ports`: the ports that services leave to the
 //!   proxies
 //! * `versions`: the ports of the tasks that an update has not replaced yet; `drain`: their time to finish
-//! * `updates`: what a plan says about updates that would fail requests
+//! * `updates`: what a plan says about updates that would fail requests; `closures`: the working routes that
+//!   a change would close
 //! * `console`: the route of the console's host name; [`addresses`]: the DNS records of host names
 //! * [`certificates`]: the certificates that routes need; `notes`: what a plan says about routes
 //! * `legacy`: what older feature levels lack
@@ -22,6 +23,7 @@ pub mod addresses;
 mod barriers;
 mod builder;
 pub mod certificates;
+mod closures;
 mod console;
 mod drain;
 mod entry_points;
@@ -37,6 +39,7 @@ mod updates;
 mod versions;
 
 pub use crate::state::{list_declaring_services, read_declarations};
+pub use closures::{ClosedRoute, list_closed_routes};
 pub use drain::{find_drain_time, find_network_owner, must_hold_requests};
 pub(crate) use notes::create_notes;
 pub use ports::{PortOwner, runs_proxy};

@@ -7,6 +7,7 @@ use tonic::Status;
 
 use super::{
     ImageReader,
+    closed_routes::{add_closed_routes, find_closed_routes},
     image_reader::read_all,
     major_versions::list_major_upgrades,
     unmentioned::{hides, is_loss, is_worth_naming},
@@ -90,6 +91,12 @@ pub async fn check_losses(
             for stack in stacks {
                 let effects = find_effects(images, state, command, stack).await?;
                 let mut plan = PlanStackResponse::default();
+                add_closed_routes(
+                    requester.rights,
+                    stack,
+                    find_closed_routes(state, command).await?,
+                    &mut plan,
+                );
                 add_to_plan(state, requester.rights, stack, effects, omission.take(), &mut plan);
                 check_plan(&plan)?;
             }

@@ -13,6 +13,7 @@ use wharf_cluster::{
     routing::{
         Routing,
         certificates::{is_due, list_wanted},
+        list_closed_routes,
     },
 };
 use wharf_routes::{rule::Rule, table::RouteTarget};
@@ -46,6 +47,29 @@ fn list_notes(world: &World, command: Command) -> String {
     let Command::ApplyStack { spec, .. } = command else { panic!("{command:?} has no stack") };
     let plan = preview(&world.state, &spec).unwrap();
     plan.notes.into_iter().map(|note| note.text + "\n").collect()
+}
+
+#[test]
+fn only_a_route_that_works_counts_as_closed_by_a_change() {
+    let mut world = World::at_newest_level(1);
+    let working = "~routers.a.rule=Host(`a`)";
+    apply(&mut world, "shop", working);
+    let list = |world: &World, labels: &str| {
+        Vec::from_iter(
+            list_closed_routes(&world.state, &create_stack("shop", labels))
+                .into_iter()
+                .map(|route| route.name),
+        )
+    };
+    let faulty = format!("{working}\n~routers.a.middlewares=missing");
+    assert_eq!(list(&world, &faulty), ["a"]);
+    assert_eq!(
+        list(&world, &format!("{working}\n~routers.b.rule=Host(`b`)\n~routers.b.middlewares=missing")),
+        [""; 0]
+    );
+    assert_eq!(list(&world, "~routers.b.rule=Host(`b`)"), [""; 0], "a removed route is the user's choice");
+    apply(&mut world, "shop", &faulty);
+    assert_eq!(list(&world, &format!("{faulty},other")), [""; 0]);
 }
 
 #[test]
