@@ -29,6 +29,7 @@ mod text;
 mod uses;
 mod writers;
 
+pub(crate) use containers::find_taken_data;
 pub use containers::{ACCEPT_LOSS_LABEL, list_container_effects};
 pub(crate) use earlier_images::find_started_spec;
 pub use elsewhere::add_node_effects;

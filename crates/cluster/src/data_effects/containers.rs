@@ -36,9 +36,7 @@ pub fn list_container_effects(
     node: Option<NodeId>,
 ) -> Vec<DataEffect> {
     let container = &spec.template.container;
-    let mut consents =
-        [&spec.labels, &container.labels].into_iter().filter_map(|own| own.get(ACCEPT_LOSS_LABEL));
-    if !runs_database_server(container) || consents.any(|value| value == "true") {
+    if !runs_database_server(container) || accepts_loss(spec) {
         return Vec::new();
     }
     let service = ServiceName::new(RUN_STACK, name);
@@ -55,6 +53,18 @@ pub fn list_container_effects(
     mounts.iter().filter(|mount| mount.is_writable).filter_map(find_effect).collect()
 }
 
+fn accepts_loss(spec: &ServiceSpec) -> bool {
+    let labels = [&spec.labels, &spec.template.container.labels];
+    labels.iter().any(|labels| labels.get(ACCEPT_LOSS_LABEL).is_some_and(|value| value == "true"))
+}
+
+/// Returns a volume of a stopped service on which a single container runs the same database server.
+pub(crate) fn find_taken_data(state: &State, service: &Service) -> Option<DataId> {
+    let mounts = state.list_data_mounts(&service.name, &service.spec.template.container, Slot::Replica(1));
+    let mut written = mounts.into_iter().filter(|mount| mount.is_writable).map(|mount| mount.data);
+    written.find(|data| find_twin_container(state, service, data).is_some())
+}
+
 /// Returns a single container that runs the same database server as `service` would, on the volume `data`.
 pub(super) fn find_twin_container(state: &State, service: &Service, data: &DataId) -> Option<ServiceName> {
     let container = &service.spec.template.container;
@@ -65,7 +75,8 @@ pub(super) fn find_twin_container(state: &State, service: &Service, data: &DataI
     let mounts = state.list_data_mounts(&service.name, container, Slot::Replica(1));
     let mount = mounts.iter().find(|mount| mount.data == *data)?;
     let server = Server { state, container, data, subpath: mount.subpath.as_deref(), node: None };
-    state.services_of(RUN_STACK).find(|other| server.is_twin(other)).map(|other| other.name.clone())
+    let mut others = state.services_of(RUN_STACK).filter(|other| other.id != service.id);
+    others.find(|other| server.is_twin(other) && !accepts_loss(&other.spec)).map(|other| other.name.clone())
 }
 
 /// Server of a database that is about to get some data.

@@ -10,13 +10,15 @@ use crate::{
 };
 use std::{net::Ipv4Addr, sync::Arc};
 use wharf_cluster::{
+    access::Rights,
     command::{Command, TaskReport},
     data_effects::{ACCEPT_LOSS_LABEL, DeclaredVolumes, list_container_effects, predict_data_effects},
+    handlers::check_command,
     ids::{NodeId, ServiceId},
     model::{
         Availability, ContainerPhase, ContainerState, DataFinding, EndpointMode, Exit, Lifecycle,
         NetworkDriver, NetworkSpec, NetworkUse, Port, PortMode, Protocol, PublishedPort, Run, ServiceSpec,
-        SharedNamespaces, StackSpec, TaskState, VolumeSpec,
+        SharedNamespaces, StackSpec, Switch, TaskState, VolumeSpec,
     },
     scheduler::choose_container_node,
     state::{Outcome, Rejection, Reply},
@@ -503,4 +505,23 @@ fn a_database_in_a_container_gets_no_twin_and_no_earlier_image() {
 
     set_phase(&mut world, id, ContainerPhase::Exited, Some(0));
     assert!(list_harms(&world, &of_compose("postgres:17.2", "2")).is_empty() && !needs_consent(&world));
+}
+
+#[test]
+fn a_stopped_database_does_not_start_beside_a_container_on_its_data() {
+    let mut world = World::at_newest_level(1);
+    world.apply("shop", vec![("db", create_service("postgres:17.2", VOLUME))]).unwrap();
+    world.run_for(60_000);
+    let switch = |switch| Command::SwitchServices { stack: "shop".to_owned(), services: Vec::new(), switch };
+    world.request(switch(Switch::Stop { timeout: None })).unwrap();
+    world.run_for(60_000);
+    let (node, spec) = (world.node(0), create_database("postgres:17.2", "postgres"));
+    assert!(list_harms(&world, &spec).is_empty());
+    let id = create(&mut world, "repair", spec, node);
+
+    set_phase(&mut world, id, ContainerPhase::Running, None);
+    let refusal = check_command(&world.state, &Rights::ADMIN, &switch(Switch::Start)).unwrap_err();
+    assert!(refusal.0.contains("stop that container first"), "{refusal:?}");
+    set_phase(&mut world, id, ContainerPhase::Exited, Some(0));
+    check_command(&world.state, &Rights::ADMIN, &switch(Switch::Start)).unwrap();
 }
