@@ -2,7 +2,7 @@
 //! users' scripts. The texts are always made from the values.
 
 use crate::{
-    legacy_differences::parse_difference,
+    stored_texts_of_changes::parse_difference,
     v1::{self, PlanStackResponse},
 };
 use std::fmt;
@@ -82,7 +82,7 @@ impl fmt::Display for v1::Difference {
 }
 
 /// Removes the values that `disclosure` does not cover from `settings`, and replaces `texts` with the texts
-/// of the result. Released controllers send only texts, from which `settings` is filled first.
+/// of the result. Old stored records have only texts, from which `settings` is filled first.
 pub fn disclose(settings: &mut Vec<v1::Difference>, texts: &mut Vec<String>, disclosure: Disclosure) {
     if settings.is_empty() {
         settings.extend(texts.iter().map(|text| v1::Difference::from(parse_difference(text))));

@@ -30,9 +30,6 @@ pub mod history;
 mod intent;
 pub mod interact;
 pub mod kinds;
-mod legacy;
-mod legacy_differences;
-mod legacy_remedies;
 mod limits;
 pub mod neighbours;
 pub mod network_packing;
@@ -45,6 +42,8 @@ pub mod remedies;
 pub mod removals;
 pub mod restart_policies;
 mod states;
+mod stored_texts;
+mod stored_texts_of_changes;
 
 use tonic::{body::Body, codegen::http};
 

@@ -4,7 +4,7 @@ mod convert;
 
 pub use convert::convert_preview;
 
-use crate::legacy::is_wait_by_old_text;
+use crate::stored_texts::is_wait_by_old_text;
 use crate::v1::{PlanStackResponse, PlannedFailure, Service};
 
 /// Returns whether applying the plan would change anything.
@@ -36,7 +36,7 @@ impl Service {
     /// service. This remains true for a moment after the wait has ended.
     #[must_use]
     pub fn waits_only_for_dependency(&self) -> bool {
-        // Older controllers do not set the flag, so only the text of the reason shows the wait.
+        // A reason that was stored without the flag shows the wait only in its text.
         self.awaits_dependency
             || self.unplaced.get(&self.template).is_some_and(|reason| is_wait_by_old_text(reason))
     }

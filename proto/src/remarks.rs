@@ -5,7 +5,7 @@
 //! once. Later changes do not reach it". They become one remark, which has the explanation once.
 
 use crate::{
-    legacy_differences::split_note,
+    stored_texts_of_changes::split_note,
     v1::{PlanStackResponse, PlannedNote},
 };
 use std::collections::{BTreeMap, BTreeSet};

@@ -4,7 +4,7 @@
 use wharf_cluster::keywords::Keyword;
 use wharf_units::{CommandLine, text::escape_value};
 
-use crate::{legacy_remedies, v1::Remedy};
+use crate::v1::Remedy;
 
 /// What the command of a remedy does. Decisions about a remedy use this, and never its text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,7 +54,7 @@ impl Remedy {
         Remedy::of_kind(RemedyKind::Command, text, command)
     }
 
-    /// Creates a remedy, and fills in the fields that released clients read.
+    /// Creates a remedy of any kind.
     #[must_use]
     pub fn of_kind(kind: RemedyKind, text: impl Into<String>, command: &CommandLine) -> Remedy {
         Remedy {
@@ -62,7 +62,6 @@ impl Remedy {
             text: text.into(),
             words: command.words().to_vec(),
             command: command.to_string(),
-            action: legacy_remedies::find_action(kind).to_owned(),
             ..Remedy::default()
         }
     }
@@ -70,9 +69,6 @@ impl Remedy {
     /// Returns the kind. One that only a newer version knows is a plain command.
     #[must_use]
     pub fn kind(&self) -> RemedyKind {
-        if self.kind.is_empty() {
-            return legacy_remedies::derive_kind(self);
-        }
         RemedyKind::from_keyword(&self.kind).unwrap_or(RemedyKind::Command)
     }
 
@@ -82,13 +78,10 @@ impl Remedy {
         self.kind() == RemedyKind::FreeSpace
     }
 
-    /// Returns the command. It is `None` only for a shell line of a released controller.
+    /// Returns the command, if the remedy has its words.
     #[must_use]
     pub fn command_line(&self) -> Option<CommandLine> {
-        if self.words.is_empty() {
-            return legacy_remedies::parse_command(&self.command);
-        }
-        Some(CommandLine::new(self.words.clone()))
+        (!self.words.is_empty()).then(|| CommandLine::new(self.words.clone()))
     }
 
     /// Returns the command as it is pasted into a shell. With `context`, it cannot change another cluster,

@@ -4,7 +4,7 @@
 //! A state that only a newer controller knows is `None`. The message keeps its text, so that clients can
 //! still show it.
 
-use crate::{legacy, v1};
+use crate::{stored_texts, v1};
 use std::collections::BTreeSet;
 use wharf_cluster::{
     keywords::Keyword,
@@ -44,19 +44,19 @@ impl v1::Task {
     pub fn fails_first_checks(&self) -> bool {
         self.unhealthy_start
             || (self.state() == Some(TaskState::Starting)
-                && (self.failed_first_check || legacy::has_failed_check_by_old_text(&self.message)))
+                && (self.failed_first_check || stored_texts::has_failed_check_by_old_text(&self.message)))
     }
 
     /// Returns whether the task's node fails to connect it to one of its networks.
     #[must_use]
     pub fn has_network_problem(&self) -> bool {
-        self.lacks_networks || legacy::lacks_networks_by_old_text(&self.message)
+        self.lacks_networks || stored_texts::lacks_networks_by_old_text(&self.message)
     }
 
     /// Returns whether the task has failed because its node could not pull an image.
     #[must_use]
     pub fn has_failed_pull(&self) -> bool {
-        self.failed_pull || legacy::failed_pull_by_old_text(&self.message)
+        self.failed_pull || stored_texts::failed_pull_by_old_text(&self.message)
     }
 
     /// Returns whether the controllers want the task to end.
@@ -134,11 +134,7 @@ impl v1::Service {
     /// newer controller knows.
     #[must_use]
     pub fn activity(&self) -> Option<Activity> {
-        if !self.activity.is_empty() {
-            return Activity::from_keyword(&self.activity);
-        }
-        // Older controllers do not send the activity, so it is derived from the numbers of tasks.
-        Some(crate::legacy::derive_activity(self))
+        Activity::from_keyword(&self.activity)
     }
 
     /// Returns whether the service is a job (`replicated-job` or `global-job`), whose tasks run to

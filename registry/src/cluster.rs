@@ -100,8 +100,7 @@ pub(crate) async fn check_user(
 }
 
 /// Reports the state of this replica to the leader, and returns the roles: which replica is the primary, and
-/// which are standbys. Returns `None` if the cluster has no roles for the registry, or is too old to support
-/// replication.
+/// which are standbys. Returns `None` if the cluster has no roles for the registry.
 ///
 /// `connection` is reused if it is set. It is kept for the next report after a success, and cleared after an
 /// error.
@@ -119,10 +118,7 @@ pub(crate) async fn report_replica(
         let response = tokio::time::timeout(REPORT_TIMEOUT, client.report_replica(request)).await;
         response.unwrap_or_else(|_| Err(Status::deadline_exceeded("no leader has responded in time")))
     };
-    let roles = match receive(dialer, connected.address.clone(), response).await {
-        Err(ControllerError::Unsupported { .. }) => None,
-        response => response?.into_inner().roles,
-    };
+    let roles = receive(dialer, connected.address.clone(), response).await?.into_inner().roles;
     *connection = Some(connected);
     Ok(roles)
 }

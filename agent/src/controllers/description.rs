@@ -60,8 +60,7 @@ pub fn describe_node(
         runtimes,
         labels: settings.labels.clone(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        // These three flags announce features that older agents lack: mounting the files of a project,
-        // limiting published ports to source addresses, and keeping the writable paths of a project.
+        // The state machine gives a node no task that needs a flag which it lacks.
         has_project_files: true,
         limits_sources: true,
         has_directories: true,

@@ -215,8 +215,7 @@ impl Streams {
             Some(What::Standby(request)) => {
                 return Box::pin(self.worker.standbys().answer_leader(request, sender, stream)).await;
             }
-            // `VolumeOut` and `VolumeIn` are the two ends of a volume's move if one of the agents is too old
-            // for `Volume`.
+            // Only controllers of feature level 9 request these two ends of a volume's move.
             Some(What::VolumeOut(request)) => {
                 let result = tokio::select! {
                     result = self.worker.send_volume(request, &sender) => result,

@@ -4,7 +4,6 @@
 mod containers;
 mod entries;
 mod leases;
-mod legacy_rules;
 mod machine_routes;
 mod notifications;
 mod reply_routes;
@@ -30,7 +29,6 @@ use super::{NetworkError, netns};
 pub(super) use containers::{CONTAINER_INTERFACE, ContainerLink, list_container_entries};
 use entries::find_local_address;
 pub(super) use entries::{Entry, KernelConfig};
-pub(super) use legacy_rules::LegacyRules;
 pub use machine_routes::MachineRoute;
 pub(super) use notifications::{NotificationFilter, Notifications};
 pub(super) use reply_routes::{REPLY_MARK, ReplyRule, RuleKind, calculate_reply_table};

@@ -14,7 +14,6 @@ mod change_networks;
 mod damage;
 mod firewalls;
 mod lasting_view;
-mod legacy_dns_routes;
 mod moving;
 mod paths;
 mod reconcile;
@@ -40,7 +39,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 use wharf_cluster::ids::{NodeId, TaskId};
-use wharf_cluster::model::{AddressRange, AllowedSources, INGRESS_NETWORK, Protocol};
+use wharf_cluster::model::{AddressRange, AllowedSources, Protocol};
 use wharf_proto::v1::NetworkNews;
 
 use super::address::{Subnet, subnet_candidates};
@@ -52,7 +51,7 @@ use super::encryption::{self, Encryption, EncryptionOptions};
 use super::filter::{Nftables, PacketFilter};
 use super::firewalls::Firewalls;
 use super::mtu::DEFAULT_MTU;
-use super::netlink::{LegacyRules, Netlink, derive_mac_address};
+use super::netlink::{Netlink, derive_mac_address};
 use super::netns::{NetworkNamespaces, is_network_namespace};
 use super::network_config::NetworkConfigs;
 use super::ports::NodePort;
@@ -222,13 +221,6 @@ impl Router {
                 None
             }
         };
-        // Older agents added other routing rules for the ingress network, which carries connections to
-        // published ports. Add the current rules now, and remove the old ones once the packet filter is
-        // written. If this node has no ingress network, any old rules belong to another agent of the machine.
-        let legacy_rules = match state.view().find_network(INGRESS_NETWORK) {
-            Some(_) => netlink.migrate_legacy_rules().await?,
-            None => LegacyRules::default(),
-        };
         let router = Router {
             packet_filter: PacketFilter::open(bridge.clone(), nftables.clone(), filter_inputs).await?,
             dns_data: watch::Sender::new(Arc::new(state.dns_data())),
@@ -261,10 +253,8 @@ impl Router {
             _reservation: reservation,
         };
         // Bring the kernel in line with the restored state.
-        router.netlink.remove_legacy_rules(legacy_rules).await?;
         router.restore_networks().await?;
         router.remove_leftovers().await?;
-        router.add_missing_dns_routes().await;
         router.update_firewalls().await;
         Ok(router)
     }

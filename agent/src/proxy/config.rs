@@ -68,8 +68,7 @@ impl ProxyConfig {
             self.table = Arc::default();
             self.problem.clear();
         } else if !update.table.is_empty() {
-            // `update.table` leaves out what older agents cannot read. If it does, `full_table` has
-            // everything.
+            // Controllers of feature level 9 may leave out routes in `table`, and then send `full_table`.
             let json = if update.full_table.is_empty() { &update.table } else { &update.full_table };
             match serde_json::from_slice(json) {
                 Ok(mut table) => {

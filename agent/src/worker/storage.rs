@@ -17,7 +17,7 @@
 //! * `volume_job`: moves, copies or restores a volume, with the help of `paused_writers` and
 //!   `volume_transfer`
 //! * `adopted_volumes`, `adopted_files`: volumes and containers' own files that come from Docker, or return
-//! * `legacy_transfer`: moves a volume if the other agent or the controllers are older
+//! * `whole_transfer`: moves a volume as one archive, for controllers of feature level 9
 
 pub(super) mod adopted_files;
 pub(super) mod adopted_volumes;
@@ -30,7 +30,6 @@ mod deleted_volumes;
 pub(super) mod directories;
 pub(super) mod image_directories;
 pub(super) mod image_volumes;
-mod legacy_transfer;
 pub(super) mod mounted_volumes;
 pub(super) mod mounts;
 pub(super) mod named_volumes;
@@ -50,6 +49,7 @@ pub(super) mod volume_job;
 pub(super) mod volume_limits;
 pub(super) mod volume_sizes;
 pub(super) mod volume_transfer;
+mod whole_transfer;
 
 use std::path::Path;
 

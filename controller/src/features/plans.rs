@@ -7,7 +7,7 @@
 //! undo; Docker's API; automatic image updates                plan_change ─┴─> create_plan
 //! ```
 //!
-//! * `requests`: turns a request into the spec that is proposed; `legacy_clients`: the part for old clients
+//! * `requests`: turns a request into the spec that is proposed; `kept_settings`: what an edit leaves alone
 //! * `change`: the kinds of changes
 //! * `effects`: what a change does to data, and the refusal of a loss that its files do not show
 //! * `points`: the restore point of a release, and what a return with the data does
@@ -24,7 +24,7 @@ mod closed_routes;
 mod effects;
 mod image_reader;
 mod image_versions;
-pub(crate) mod legacy_clients;
+pub(crate) mod kept_settings;
 mod major_versions;
 mod notes;
 pub mod points;
@@ -53,10 +53,9 @@ use wharf_cluster::{
     access::{Action, check_build_permits, check_source_images},
     data_effects::add_node_effects,
     diff::Disclosure,
-    intent::{choose_kept_images, list_data_images},
+    intent::choose_kept_images,
     model::StackSpec,
     preview::preview_command,
-    releases::list_rolled_back_builds,
     scaling::keep_scaled_numbers,
     state::{Rejection, RejectionKind, State},
 };
@@ -85,7 +84,6 @@ pub async fn plan_stack(
     let project = StagedProject::take(requester, state, request.spec.as_mut())?;
     // From here on, `state` is a copy in which the project's files are already stored.
     let state = &project.simulate_upload(requester, state)?;
-    let has_whole_spec = request.spec.is_some();
     let asked = SpecRequest {
         spec: request.spec,
         changes: request.changes,
@@ -116,14 +114,6 @@ pub async fn plan_stack(
     if let Some(intent) = &request.intent {
         plan.notes.extend(notes::describe_default_restarts(state, &spec, intent, &amendments));
     }
-    // A client of feature level 8 amends the spec itself, with these images.
-    plan.images_to_keep = list_data_images(state, &spec);
-    if request.intent.is_none() && has_whole_spec {
-        let warnings = legacy_clients::warn_of_data_images(&spec.name, &plan);
-        plan.notes.extend(warnings);
-    }
-    let builds = list_rolled_back_builds(state, &spec).into_iter();
-    plan.builds_to_keep = builds.map(|build| (build.service.service.to_string(), build.present)).collect();
     plan.amendments = request.intent.is_some().then_some(amendments);
     plan.disclose(disclosure);
     Ok(plan)

@@ -14,7 +14,7 @@
 //! * `reading`: finds the backup for `wharf cp`, and tests whether a node can read the cluster's repository
 //! * `registry_backups`: adds the images of the cluster's registry to each backup of the state
 //! * `points`: takes the steps of the restore points of releases, and of the returns to them
-//! * `moves`: moves a volume to another node; `legacy_copy`: for older agents; `handover`: to a standby
+//! * `moves`: moves a volume to another node; `handover`: to a standby
 //! * `task_moves`: moves a running task with its memory and its volumes
 //! * `upload`: stores the existing data that a client has for a path of its project
 //! * `csi`, `csi_record`, `standbys`: the special steps for CSI volumes and for volumes with a standby
@@ -43,7 +43,6 @@ mod job;
 mod job_volume;
 mod kept_files;
 mod later_backups;
-mod legacy_copy;
 mod locks;
 mod moves;
 mod path_backups;

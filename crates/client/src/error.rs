@@ -58,7 +58,10 @@ impl From<Status> for Error {
     fn from(status: Status) -> Self {
         let message = wharf_identity::explain(&status).or_else(|| describe_lost_connection(&status));
         let mut message = message.unwrap_or_else(|| status.message().to_owned());
-        if message.is_empty() {
+        if message.is_empty() && status.code() == Code::Unimplemented {
+            "the controllers are too old for this request: upgrade them (docs/upgrading.md)"
+                .clone_into(&mut message);
+        } else if message.is_empty() {
             message = format!("the controller returned {:?}", status.code());
         }
         let kind = match status.code() {

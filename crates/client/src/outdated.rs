@@ -5,14 +5,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use tonic::Code;
 use wharf_proto::{
     display::shorten_image_digest,
     remarks::NoteKind,
     v1::{GetRequest, Kind, ListNewImagesRequest, PlannedNote, Service, ServiceImages, StackSpec},
 };
 
-use crate::{Client, Error, Result, objects::list_request};
+use crate::{Client, Result, objects::list_request};
 
 /// Pause between two calls while a registry is being asked.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
@@ -44,13 +43,7 @@ impl Client {
     pub async fn list_new_images(&self, stack: &str, max_age: Duration) -> Result<Vec<ServiceImages>> {
         let max_age = u64::try_from(max_age.as_millis()).unwrap_or(u64::MAX);
         let request = &ListNewImagesRequest { stack: stack.to_owned(), max_age };
-        match self.call(|mut api| async move { api.list_new_images(request.clone()).await }).await {
-            Ok(list) => Ok(list.services),
-            Err(error) if error.status().is_some_and(|status| status.code() == Code::Unimplemented) => {
-                Err(Error::failed("the controllers are too old to look for new images; upgrade them"))
-            }
-            Err(error) => Err(error),
-        }
+        Ok(self.call(|mut api| async move { api.list_new_images(request.clone()).await }).await?.services)
     }
 
     /// Works as [`Client::list_new_images`], but asks the registries now, and waits for them.

@@ -1,8 +1,5 @@
 //! Asks the cluster what the removal of a node, a stack or volumes would lose.
 
-mod legacy;
-
-use tonic::Code;
 use wharf_proto::v1::{self, Loss, PlanRemovalRequest, plan_removal_request::Target};
 
 use crate::{Client, ErrorKind, Result};
@@ -11,7 +8,7 @@ use crate::{Client, ErrorKind, Result};
 /// `Unknown`. So an empty list always means that nothing is lost.
 ///
 /// # Errors
-/// If no controller is reachable, or the node does not exist.
+/// If no controller is reachable, the node does not exist, or the caller may not remove the target.
 pub async fn list_losses(client: &Client, target: Target) -> Result<Vec<Loss>> {
     let name = match &target {
         Target::Node(removal) => removal.node.clone(),
@@ -19,23 +16,15 @@ pub async fn list_losses(client: &Client, target: Target) -> Result<Vec<Loss>> {
         Target::Volumes(removal) if removal.names.is_empty() => removal.stacks.join(", "),
         Target::Volumes(removal) => removal.names.join(", "),
     };
-    let request = &PlanRemovalRequest { target: Some(target.clone()) };
-    let losses = match client.call(|mut api| async move { api.plan_removal(request.clone()).await }).await {
+    let request = &PlanRemovalRequest { target: Some(target) };
+    match client.call(|mut api| async move { api.plan_removal(request.clone()).await }).await {
         Ok(plan) => Ok(plan.losses),
-        Err(error) => match error.status().map(tonic::Status::code) {
-            // Older controllers deny unknown calls to non-admin users. If the user really lacks the
-            // permission, the removal itself is refused.
-            Some(Code::Unimplemented | Code::PermissionDenied) => {
-                legacy::derive_losses(client, &target).await
-            }
-            _ => Err(error),
-        },
-    };
-    match losses {
-        Err(error) if !matches!(error.kind, ErrorKind::Unreachable | ErrorKind::NotFound) => {
-            Ok(vec![Loss::unknown(&name, &error.message)])
+        Err(error)
+            if matches!(error.kind, ErrorKind::Unreachable | ErrorKind::NotFound | ErrorKind::Denied) =>
+        {
+            Err(error)
         }
-        losses => losses,
+        Err(error) => Ok(vec![Loss::unknown(&name, &error.message)]),
     }
 }
 
@@ -46,10 +35,5 @@ pub async fn list_losses(client: &Client, target: Target) -> Result<Vec<Loss>> {
 /// If the caller may not deploy, or no controller is reachable.
 pub async fn list_deleted_volumes(client: &Client, stack: &str) -> Result<Vec<v1::DeletedVolume>> {
     let request = &v1::ListDeletedVolumesRequest { stack: stack.to_owned() };
-    match client.call(|mut api| async move { api.list_deleted_volumes(request.clone()).await }).await {
-        Ok(list) => Ok(list.volumes),
-        // Older controllers keep none.
-        Err(error) if error.status().map(tonic::Status::code) == Some(Code::Unimplemented) => Ok(Vec::new()),
-        Err(error) => Err(error),
-    }
+    Ok(client.call(|mut api| async move { api.list_deleted_volumes(request.clone()).await }).await?.volumes)
 }

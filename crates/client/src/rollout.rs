@@ -9,13 +9,11 @@
 //! Stacks, services and tasks arrive in separate watches, so each can be slightly ahead of the others.
 
 mod last_change;
-mod legacy;
-mod legacy_counts;
-mod legacy_monitor;
 mod monitoring;
 mod removal;
 mod status;
 mod verdict;
+mod without_release;
 
 use crate::{
     Client, Result,
@@ -428,7 +426,6 @@ impl RolloutWatcher<'_> {
                 self.services.insert(service.name.clone(), *service);
             }
             Update::Set(Object { object: Some(object::Object::Task(task)) }) => {
-                self.monitor.observe(&task);
                 self.tasks.insert(task.id.clone(), task);
             }
             Update::Removed(Object { object: Some(object::Object::Task(task)) }) => {
@@ -503,7 +500,7 @@ impl RolloutWatcher<'_> {
                 reason.map_or(status, ServiceStatus::Failed)
             };
             if status == ServiceStatus::Done && change.is_none() {
-                status = self.monitor.judge(self.before, &service, &tasks);
+                status = self.monitor.judge(self.before, &service);
             }
             if let Some(step) = verdicts.find_point_step().filter(|_| change.is_some()) {
                 status = ServiceStatus::Pending(step.to_owned());

@@ -10,7 +10,6 @@ use crate::{
 use futures::StreamExt;
 use std::{collections::BTreeMap, pin::pin, time::Duration};
 use tokio::time::timeout;
-use tonic::Code;
 use wharf_cluster::model::NodeState;
 pub use wharf_cluster::model::Switch;
 use wharf_proto::v1::{
@@ -47,14 +46,7 @@ impl Client {
             start: switch == Switch::Start,
             timeout: find_timeout(switch),
         };
-        let written =
-            self.write(request, |mut api, request| async move { api.switch_services(request).await });
-        written.await.map_err(|error| match error.status().map(tonic::Status::code) {
-            Some(Code::Unimplemented) => {
-                Error::failed("this cluster cannot stop services yet: upgrade all controllers first")
-            }
-            _ => error,
-        })?;
+        self.write(request, |mut api, request| async move { api.switch_services(request).await }).await?;
         let services = list_stack_services(self, stack).await?;
         let is_changed = |service: &&Service| {
             before.iter().any(|old| old.id == service.id && (old.stopped == 0) != (service.stopped == 0))

@@ -9,7 +9,7 @@ use crate::{
     certificate_renewal::CertificateRenewal,
     context_updates::{AddressUpdate, ContextUpdates, HAS_WRITTEN, Origin, UpdateTasks},
     contexts::{Contexts, DEFAULT_CONTEXT},
-    failure::{Failure, Result, explain_unknown_call, format_error},
+    failure::{Failure, Result, format_error},
     login::{EnvironmentLogin, GlobalOptions, list_addresses},
     registry_tunnel::create_tunnels,
 };
@@ -201,10 +201,9 @@ impl Client {
         &self,
         call: impl AsyncFn(ProxyApiClient<Transport>) -> Reply<T>,
     ) -> Result<T> {
-        let explain = |status| explain_unknown_call(status, "has no routes yet");
         let call = &call;
         self.call_service(|channel| async move {
-            call(ProxyApiClient::new(channel).max_decoding_message_size(usize::MAX)).await.map_err(explain)
+            call(ProxyApiClient::new(channel).max_decoding_message_size(usize::MAX)).await
         })
         .await
     }

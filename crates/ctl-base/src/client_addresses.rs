@@ -3,7 +3,7 @@
 
 use crate::{
     client::{Client, into_controllers, list_request},
-    failure::{Result, explain_unknown_call},
+    failure::Result,
 };
 use wharf_identity::{Role, SubjectName, fetch_certificate};
 use wharf_proto::v1::{
@@ -66,12 +66,11 @@ pub async fn label_connected_node(client: &Client, nodes: &mut [Node]) {
 /// Makes the certificates of the controllers valid for the hosts in these addresses, as `docker` requires.
 ///
 /// # Errors
-/// If the caller is not an admin, or the controllers are too old.
+/// If the caller is not an admin.
 pub async fn add_controller_names(client: &wharf_client::Client, addresses: Vec<String>) -> Result<()> {
     let request = &AddControllerNamesRequest { names: addresses };
     let call = |transport| async move {
-        let result = GatewayApiClient::new(transport).add_controller_names(request.clone()).await;
-        result.map_err(|status| explain_unknown_call(status, "cannot add names to its certificates yet"))
+        GatewayApiClient::new(transport).add_controller_names(request.clone()).await
     };
     client.call_service(call).await?;
     Ok(())

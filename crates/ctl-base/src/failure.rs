@@ -3,7 +3,7 @@
 mod images;
 
 use std::sync::OnceLock;
-use tonic::{Code, Status};
+use tonic::Status;
 use wharf_client::{Error, ErrorKind};
 use wharf_identity::DialError;
 pub use wharf_proto::display::format_error;
@@ -166,16 +166,5 @@ impl From<std::io::Error> for Failure {
         } else {
             Failure::failed(error.to_string())
         }
-    }
-}
-
-/// Turns the status `Unimplemented` of an older controller into advice to upgrade. `lack` completes the
-/// sentence "this cluster …", such as `has no routes yet`.
-pub fn explain_unknown_call(status: Status, lack: &str) -> Status {
-    match status.code() {
-        Code::Unimplemented => {
-            Status::failed_precondition(format!("this cluster {lack}: upgrade all controllers first"))
-        }
-        _ => status,
     }
 }

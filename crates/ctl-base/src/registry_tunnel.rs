@@ -8,7 +8,7 @@
 //! A registry can have replicas: one *primary*, which serves clients, and *standbys*, which can take over.
 
 use crate::{
-    failure::{Failure, Result, explain_unknown_call},
+    failure::{Failure, Result},
     tunnel::create_tunnel,
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
@@ -125,12 +125,8 @@ impl Proxy {
             let mut request = tonic::Request::new(requests);
             request.metadata_mut().insert(REGISTRY_HEADER, self.registry.clone());
             async move {
-                match GatewayApiClient::new(transport).tunnel_registry(request).await {
-                    Ok(response) => Ok(response.map(|responses| tunnel.connect(responses))),
-                    Err(status) => {
-                        Err(explain_unknown_call(status, "carries no connections to its registry yet"))
-                    }
-                }
+                let response = GatewayApiClient::new(transport).tunnel_registry(request).await;
+                response.map(|response| response.map(|responses| tunnel.connect(responses)))
             }
         };
         Ok(self.client.call_service(call).await?)

@@ -1,7 +1,5 @@
 //! Errors of Docker's API: a status code and a message, which clients print.
 
-mod legacy;
-
 use axum::{body::Body, response::Response};
 use http::{StatusCode, header::CONTENT_TYPE};
 use tonic::{Code, Status};
@@ -75,8 +73,7 @@ impl From<Status> for ApiError {
             Code::Unavailable | Code::DeadlineExceeded => StatusCode::SERVICE_UNAVAILABLE,
             _ => StatusCode::INTERNAL_SERVER_ERROR,
         };
-        let exit_code =
-            Cause::read(&status).exit_code.or_else(|| legacy::find_exit_code_by_old_text(status.message()));
+        let exit_code = Cause::read(&status).exit_code;
         ApiError { exit_code, ..ApiError::new(code, status.message()) }
     }
 }

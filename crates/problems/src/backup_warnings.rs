@@ -3,7 +3,7 @@
 use wharf_cluster::model::{BackupResult, BackupWarnings};
 use wharf_proto::v1;
 
-use crate::legacy::parse_backup_warnings;
+use crate::stored_texts::parse_backup_warnings;
 
 /// Returns the warnings of a stored backup.
 #[must_use]

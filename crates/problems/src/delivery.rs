@@ -19,9 +19,9 @@ use wharf_proto::v1::{Problem, Remedy};
 
 use crate::{
     Kind, Severity,
-    legacy::is_repetition,
     points::{DATA_IS_BACK, mention_returned_data},
     problem::{advise, create_problem, offer_all_logs, offer_log},
+    stored_texts::is_repetition,
     updates::append_sentence,
 };
 

@@ -19,7 +19,7 @@
 //!   stopped updates whose version runs by now
 //! * `trust`: a cluster without a trusted node
 //! * `unplaced`: why a task finds no node
-//! * `legacy`: the facts that stored state and agents have only as text
+//! * `stored_texts`: the facts that stored state and agents have only as text
 //! * `states`: the state of a service or a stack in one word
 //! * `causes`: finds the problem of which another problem is a consequence
 //! * `tracker`: joins the problems of all objects to one list, and remembers when each began; `past`: those
@@ -41,12 +41,10 @@ mod dns_records;
 mod health_checks;
 mod jobs;
 mod kind;
-mod legacy;
 mod machines;
 mod memory;
 mod missing_data;
 mod notices;
-mod older_clients;
 mod past;
 mod points;
 mod problem;
@@ -63,6 +61,7 @@ mod splits;
 mod standbys;
 mod state_backups;
 mod states;
+mod stored_texts;
 mod task_notices;
 #[cfg(test)]
 mod tests;
@@ -88,10 +87,6 @@ pub use directories::{
 pub use disks::{Disk, LargeContainer, find_disk_problem};
 pub use dns_records::{find_excess_names, find_record_problem};
 pub use kind::{Kind, ProblemId, Severity, Subject, TypedProblem, find_subject};
-pub use legacy::{
-    REPEATS_FAILURE, REPEATS_TRIAL, describe_failed_registry_backup, describe_unshared_repository,
-    lacks_earlier_version,
-};
 pub use machines::{
     describe_loss_risk, describe_lost_leader, describe_proxy_failure, find_controller_problems,
     find_incomplete_adoption, find_node_problem, find_refused_copies, warn_about_volume_data,
@@ -119,6 +114,10 @@ pub use splits::{describe_split_network, describe_split_ports};
 pub use standbys::{announce_failovers, find_standby_problems};
 pub use state_backups::find_state_backup_problem;
 pub use states::{Tone, find_tone, judge_service, judge_stack};
+pub use stored_texts::{
+    REPEATS_FAILURE, REPEATS_TRIAL, describe_failed_registry_backup, describe_unshared_repository,
+    lacks_earlier_version,
+};
 pub use task_notices::{BOOT_NOTICE, PAUSE_NOTICE};
 pub use tracker::{ProblemList, ProblemTracker, list_at_once};
 pub use trust::find_trust_problem;

@@ -68,7 +68,7 @@ pub(crate) fn create_problem(
         kind: kind.name().to_owned(),
         severity: severity.name().to_owned(),
         title,
-        reason: crate::older_clients::advise_upgrade(reason, &remedies),
+        reason,
         remedies,
         ..Problem::default()
     }

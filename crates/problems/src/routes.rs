@@ -22,8 +22,8 @@ use wharf_units::CommandLine;
 
 use crate::{
     Kind, Severity,
-    legacy::is_refused,
     problem::{advise, create_problem, offer_apply, offer_restart},
+    stored_texts::is_refused,
 };
 
 /// Smallest number of failed requests in a window that is a problem.

@@ -36,7 +36,6 @@ use crate::{
         find_failed_run, find_interrupted_run, find_overdue_run, find_replaced_runs, find_run_deadline,
         list_interrupted_runs,
     },
-    legacy::lacks_earlier_version,
     memory::find_lack_of_memory,
     problem::{
         advise, create_problem, find_logged_task, offer, offer_all_logs, offer_apply, offer_log,
@@ -44,6 +43,7 @@ use crate::{
     },
     registries::find_failed_registry,
     repaired_updates::find_repaired_update,
+    stored_texts::lacks_earlier_version,
 };
 
 /// Time for which a task may start or wait before that is a problem. It is also the shortest time for which a

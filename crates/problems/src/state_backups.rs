@@ -51,7 +51,7 @@ pub fn find_state_backup_problem(repository: &ClusterRepository, now: Timestamp)
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::legacy::describe_failed_registry_backup;
+    use crate::stored_texts::describe_failed_registry_backup;
     use wharf_cluster::model::{BackupHistory, BackupPolicy, BackupResult, BackupWarnings, Schedule};
 
     const HOUR: u64 = 3_600_000;

@@ -1,8 +1,6 @@
 //! The routing table: all HTTP routes of a cluster with the settings of the proxies. The leader derives it
 //! from the labels of services, and each agent passes it to its node's proxy as JSON.
 
-mod legacy;
-
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::Ipv4Addr,

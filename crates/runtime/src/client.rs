@@ -24,7 +24,6 @@ mod freezer;
 mod hung;
 mod init_program;
 mod interact;
-mod legacy_oom_scores;
 mod limits;
 mod lost;
 mod mount_view;
@@ -163,7 +162,6 @@ impl Shims {
         make_private_dir(&inner.oci_root())?;
         inner.remove_incomplete()?;
         inner.install_init()?;
-        inner.reset_inherited_oom_scores();
         Ok(Self { inner: Arc::new(inner) })
     }
 

@@ -79,8 +79,7 @@ fn each_remedy_for_the_client_parses() {
     let mut commands: Vec<Vec<String>> =
         constants.iter().map(|line| line.split(' ').map(str::to_owned).collect()).collect();
     for path in fs::read_dir(&directory).unwrap().map(|entry| entry.unwrap().path()) {
-        // That module has only the beginnings of commands.
-        if path.is_file() && !path.ends_with("older_clients.rs") && !path.ends_with("tests.rs") {
+        if path.is_file() && !path.ends_with("tests.rs") {
             let source = fs::read_to_string(path).unwrap();
             commands.extend(list_word_lists(source.split("#[cfg(test)]\nmod tests {").next().unwrap()));
         }

@@ -22,7 +22,7 @@ use wharf_proto::v1::{CreateLinkRequest, console_api_client::ConsoleApiClient};
 
 use crate::{
     client::Client,
-    failure::{Failure, Result, UNREACHABLE, explain_unknown_call},
+    failure::{Failure, Result, UNREACHABLE},
     output::{print_line, print_sentence},
 };
 use session::{Admission, Session};
@@ -41,8 +41,7 @@ pub(super) async fn print_link(client: &Client, user: Option<String>) -> Result<
     let request = &CreateLinkRequest { user: user.unwrap_or_default() };
     let link = client
         .call_service(|transport| async move {
-            let result = ConsoleApiClient::new(transport).create_link(request.clone()).await;
-            result.map_err(|status| explain_unknown_call(status, "has no links for the console yet"))
+            ConsoleApiClient::new(transport).create_link(request.clone()).await
         })
         .await?;
     eprintln!("This link logs one browser in as {}, within {} minutes:", link.user, link.seconds / 60);

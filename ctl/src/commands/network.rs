@@ -3,7 +3,7 @@
 use crate::{
     cli::{CreateNetwork, Format, NetworkCommand},
     client::{Client, list_request, request_id},
-    failure::{Failure, Result, explain_unknown_call},
+    failure::{Failure, Result},
     operations::removal::remove_object,
     output::{self, advise_wharf, print_line},
     prompts::confirm,
@@ -53,10 +53,8 @@ pub(crate) async fn run(client: &Client, command: NetworkCommand, wait_timeout: 
             // An empty pool changes nothing, so that the request only returns the current one.
             let pool = pool.map(|pool| pool.to_string()).unwrap_or_default();
             let request = SetSubnetPoolRequest { request_id: request_id(), pool };
-            let explain = |status| explain_unknown_call(status, "has a fixed pool of subnets");
-            let reply = client
-                .write(request, async |mut api, request| api.set_subnet_pool(request).await.map_err(explain))
-                .await?;
+            let reply =
+                client.write(request, async |mut api, request| api.set_subnet_pool(request).await).await?;
             print_line(&reply.pool)
         }
         NetworkCommand::Rm { names } => {

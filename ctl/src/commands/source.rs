@@ -5,13 +5,13 @@
 //! stacks is a numbered *deployment*; the newest is the *wanted* one. The controllers do the work. The
 //! commands that cause a deployment then follow its progress, unless `--detach` is given.
 
-mod legacy;
 mod settings;
+mod stored_texts;
 
 use crate::{
     cli::{Describe, SourceCommand},
     client::{Client, list_request, request_id},
-    failure::{Failure, Result, explain_unknown_call},
+    failure::{Failure, Result},
     output::{advise, advise_wharf, print_line},
     prompts::confirm,
     steps::{
@@ -146,10 +146,7 @@ async fn call_source_api<T>(
 ) -> Result<T> {
     // The `async move` block below must take only a reference, because it may be created several times.
     let send = &send;
-    let explain = |status| explain_unknown_call(status, "has no sources yet");
-    client
-        .call_service(|channel| async move { send(SourceApiClient::new(channel)).await.map_err(explain) })
-        .await
+    client.call_service(|channel| async move { send(SourceApiClient::new(channel)).await }).await
 }
 
 async fn read_details(client: &Client, name: &str, show_values: bool) -> Result<ReadSourceResponse> {
@@ -342,7 +339,7 @@ async fn follow(client: &Client, name: &str, min_number: u64) -> Result<()> {
                 ));
             }
             Some(DeploymentState::Deployed | DeploymentState::Unchanged) => {
-                for warning in legacy::list_warnings(wanted) {
+                for warning in stored_texts::list_warnings(wanted) {
                     eprintln!("{warning}");
                 }
                 print_line(&format!("{} {commit}", wanted.state))?;

@@ -3,7 +3,6 @@
 use crate::{
     client::Client,
     failure::Result,
-    operations::rights::explain_old_version,
     output::{advise, time::now_millis},
 };
 use wharf_cluster::model::{AccessKind, AccountKind};
@@ -13,8 +12,7 @@ use wharf_units::{CommandLine, text::quote_word};
 /// Requests the record with this name, or all records of the kind if the name is empty.
 pub(crate) async fn request(client: &Client, kind: AccessKind, name: &str) -> Result<Vec<AccessRecord>> {
     let request = &ListAccessRequest { kind: kind.to_string(), name: name.to_owned() };
-    let response = client
-        .call(|mut api| async move { api.list_access(request.clone()).await.map_err(explain_old_version) });
+    let response = client.call(|mut api| async move { api.list_access(request.clone()).await });
     Ok(response.await?.records)
 }
 

@@ -2,7 +2,7 @@
 
 use crate::{
     client::{Client, is_transient},
-    failure::{Failure, Result, UNREACHABLE, explain_unknown_call},
+    failure::{Failure, Result, UNREACHABLE},
 };
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
@@ -43,8 +43,7 @@ pub(crate) async fn run(client: &Client, node: &str, step: Step) -> Result<Vec<R
 async fn run_once(client: &Client, request: &AdoptionRequest) -> Result<Vec<Reply>> {
     let call = client.call_service(|transport| async move {
         let mut api = AdoptionApiClient::new(transport).max_decoding_message_size(usize::MAX);
-        let response = api.run_adoption_step(request.clone()).await;
-        response.map_err(|status| explain_unknown_call(status, "cannot adopt yet"))
+        api.run_adoption_step(request.clone()).await
     });
     let mut stream = call.await?;
     let mut replies = Vec::new();

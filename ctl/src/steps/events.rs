@@ -22,12 +22,12 @@ pub(crate) fn concerns(event: &Event, name: &str) -> bool {
     // * `sho` leaves `p/web.3`, and does not match.
     let Some(rest) = event.name.strip_prefix(name) else { return false };
     let is_object_or_in_stack = rest.is_empty() || rest.starts_with('/');
-    is_object_or_in_stack || event.service == name || is_legacy_task_event(event, rest)
+    is_object_or_in_stack || event.service == name || is_old_task_event(event, rest)
 }
 
-/// Guesses whether a task's event belongs to a service, for controllers of version 0.1.0, which do not send
+/// Guesses whether a task's event belongs to a service, if version 0.1.0 has stored it without
 /// the service. `rest` is what follows the service's name in the task's name: `.3` for `shop/web.3` and
 /// `shop/web`. The guess is wrong for a task such as `shop/my.app.1` and the service `shop/my`.
-fn is_legacy_task_event(event: &Event, rest: &str) -> bool {
+fn is_old_task_event(event: &Event, rest: &str) -> bool {
     event.service.is_empty() && event.kind() == Some(Kind::Task) && rest.starts_with('.')
 }

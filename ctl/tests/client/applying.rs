@@ -92,9 +92,13 @@ fn a_stack_that_changed_after_the_plan_is_a_conflict() {
 fn repeated_failures_end_the_wait_with_their_reason() {
     let cluster = start_cluster_with_plan(0);
     let failed = |number: u32| task("shop/web.1", &format!("t{number}"), "failed", "no such image web:1");
+    let failing = change_service(service("shop/web", 0, 1), |service| {
+        service.verdict.get_or_insert_default().repeated_failures =
+            ["t1", "t2", "t3"].map(str::to_owned).into();
+    });
     cluster.script.on_next_write(play_states(vec![
         vec![service("shop/web", 0, 1)],
-        (1..=3).map(failed).chain([service("shop/web", 0, 1)]).collect(),
+        (1..=3).map(failed).chain([failing]).collect(),
     ]));
     // The service is new, so all failures count, even if the client receives them with its first list of
     // tasks.

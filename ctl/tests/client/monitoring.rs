@@ -3,10 +3,7 @@
 
 use crate::support::{Cluster, plan, service, task};
 use std::time::{Duration, Instant};
-use wharf_proto::v1::{
-    ContainerSpec, HealthCheck, Hook, Hooks, LogEntry, Object, Rollout, Service, ServiceSpec, ServiceVerdict,
-    Task, TaskTemplate, UpdateConfig, object,
-};
+use wharf_proto::v1::{LogEntry, Object, Rollout, Service, ServiceVerdict, Task, object};
 
 /// Starts a cluster whose plan creates the service `shop/web` with one task.
 fn start_cluster() -> Cluster {
@@ -16,15 +13,23 @@ fn start_cluster() -> Cluster {
     cluster
 }
 
-/// Returns a service whose new tasks are monitored for `monitor` milliseconds.
-fn monitored(running: u32, monitor: u64, change: impl FnOnce(&mut Service)) -> Object {
+/// Returns a service whose new task is monitored for another `monitor_left` milliseconds.
+fn monitored(running: u32, monitor_left: u64, change: impl FnOnce(&mut Service)) -> Object {
     let Some(object::Object::Service(mut service)) = service("shop/web", running, 1).object else {
         panic!("the object is a service")
     };
-    let update = UpdateConfig { monitor, ..UpdateConfig::default() };
-    service.spec = Some(ServiceSpec { update: Some(update), ..ServiceSpec::default() });
+    service.verdict =
+        Some(ServiceVerdict { monitor_left, monitored_task: "new".to_owned(), ..Default::default() });
     change(&mut service);
     Object { object: Some(object::Object::Service(service)) }
+}
+
+/// Returns the service with the verdict that its first three attempts have failed.
+fn failing() -> Object {
+    monitored(0, 0, |service| {
+        service.verdict.get_or_insert_default().repeated_failures =
+            ["t1", "t2", "t3"].map(str::to_owned).into();
+    })
 }
 
 /// Returns the task of the slot `shop/web.1` that was started as attempt `number`. Failed attempts have ended
@@ -43,30 +48,8 @@ fn attempt(number: u64, state: &str) -> Object {
 }
 
 #[test]
-fn the_tasks_of_a_new_stack_are_monitored() {
-    let cluster = start_cluster();
-    cluster.script.on_next_write(|objects| {
-        objects.send_replace(vec![monitored(1, 1_500, |_| {}), attempt(1, "running")]);
-    });
-    let started = Instant::now();
-    let outcome = cluster.run(&["apply", "--yes", "-f", "stack.yaml", "--timeout", "20s"]);
-    assert!(started.elapsed() >= Duration::from_millis(1_500), "{:?}", started.elapsed());
-    assert!(outcome.err.contains("monitoring new tasks for 1s 500ms"), "{}", outcome.err);
-    outcome.expect_success();
-    // Tasks that ran before are not monitored again. This period would outlast the timeout.
-    cluster.script.on_next_write(|objects| {
-        objects.send_replace(vec![monitored(1, 60_000, |_| {}), attempt(1, "running")]);
-    });
-    cluster.run(&["apply", "--yes", "-f", "stack.yaml", "--timeout", "20s"]).expect_success();
-}
-
-#[test]
 fn the_verdict_of_the_controller_ends_the_monitoring() {
-    // The client would wait for the period in the spec, if it did the timing.
-    let judge = |monitor_left: u64| {
-        let verdict = ServiceVerdict { monitor_left, monitored_task: "t1".to_owned(), ..Default::default() };
-        vec![monitored(1, 60_000, |service| service.verdict = Some(verdict)), attempt(1, "running")]
-    };
+    let judge = |monitor_left: u64| vec![monitored(1, monitor_left, |_| {}), attempt(1, "running")];
     let cluster = start_cluster();
     cluster.script.on_next_write(move |objects| {
         objects.send_replace(judge(100));
@@ -85,53 +68,6 @@ fn the_verdict_of_the_controller_ends_the_monitoring() {
     assert!(started.elapsed() >= Duration::from_secs(1), "{:?}", started.elapsed());
 }
 
-/// The client must not wait for a minute, the monitoring period of these services.
-#[test]
-fn tasks_that_have_passed_a_health_check_are_not_monitored() {
-    let checked = |service: &mut Service| {
-        let check = HealthCheck { test: vec!["CMD".to_owned(), "true".to_owned()], ..HealthCheck::default() };
-        let container = ContainerSpec { healthcheck: Some(check), ..ContainerSpec::default() };
-        let template = TaskTemplate { container: Some(container), ..TaskTemplate::default() };
-        service.spec.as_mut().unwrap().template = Some(template);
-    };
-    let apply = |cluster: &Cluster| {
-        cluster.run(&["apply", "--yes", "-f", "stack.yaml", "--timeout", "20s"]).expect_success();
-    };
-    let cluster = start_cluster();
-    cluster.script.on_next_write(move |objects| {
-        objects.send_replace(vec![monitored(1, 60_000, checked), attempt(1, "running")]);
-    });
-    apply(&cluster);
-
-    // The health check is in the image: only then is a task `starting` while its program runs.
-    let cluster = start_cluster();
-    cluster.script.on_next_write(|objects| {
-        objects.send_replace(vec![monitored(0, 60_000, |_| {}), attempt(1, "starting")]);
-    });
-    *cluster.script.after_task_list.lock().unwrap() =
-        Some(vec![monitored(1, 60_000, |_| {}), attempt(1, "running")]);
-    apply(&cluster);
-}
-
-#[test]
-fn tasks_that_were_starting_for_their_hooks_are_monitored() {
-    let add_hook = |service: &mut Service| {
-        let hooks = Hooks { post_start: vec![Hook::default()], ..Hooks::default() };
-        let container = ContainerSpec { hooks: Some(hooks), ..ContainerSpec::default() };
-        let template = TaskTemplate { container: Some(container), ..TaskTemplate::default() };
-        service.spec.as_mut().unwrap().template = Some(template);
-    };
-    let cluster = start_cluster();
-    cluster.script.on_next_write(move |objects| {
-        objects.send_replace(vec![monitored(0, 3_000, add_hook), attempt(1, "starting")]);
-    });
-    *cluster.script.after_task_list.lock().unwrap() =
-        Some(vec![monitored(1, 3_000, add_hook), attempt(1, "running")]);
-    let started = Instant::now();
-    cluster.run(&["apply", "--yes", "-f", "stack.yaml", "--timeout", "20s"]).expect_success();
-    assert!(started.elapsed() >= Duration::from_secs(3), "{:?}", started.elapsed());
-}
-
 #[test]
 fn apply_fails_after_repeated_exits_and_prints_the_last_log_lines() {
     let cluster = start_cluster();
@@ -144,14 +80,14 @@ fn apply_fails_after_repeated_exits_and_prints_the_last_log_lines() {
     cluster.script.on_next_write(|objects| {
         let objects = objects.clone();
         tokio::spawn(async move {
-            // After three failures of a slot, the client gives up.
             for number in 1..=3 {
                 let former = (1..number).map(|number| attempt(number, "failed"));
                 let running = [monitored(1, 60_000, |_| {}), attempt(number, "running")];
                 objects.send_replace(former.chain(running).collect());
                 tokio::time::sleep(Duration::from_millis(100)).await;
                 let failed = (1..=number).map(|number| attempt(number, "failed"));
-                objects.send_replace(failed.chain([monitored(0, 60_000, |_| {})]).collect());
+                let service = if number == 3 { failing() } else { monitored(0, 60_000, |_| {}) };
+                objects.send_replace(failed.chain([service]).collect());
             }
         });
     });
@@ -177,7 +113,7 @@ fn apply_does_not_succeed_while_a_failed_task_is_counted_as_running() {
             // The client must not succeed in this time.
             tokio::time::sleep(Duration::from_millis(500)).await;
             let failed = (1..=3).map(|number| attempt(number, "failed"));
-            objects.send_replace(failed.chain([monitored(0, 5_000, |_| {})]).collect());
+            objects.send_replace(failed.chain([failing()]).collect());
         });
     });
     let outcome = cluster.run(&["apply", "--yes", "-f", "stack.yaml", "--timeout", "20s"]);

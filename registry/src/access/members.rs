@@ -24,7 +24,7 @@ use wharf_proto::v1::{self, StoreAccess};
 
 use super::LoginError;
 use super::rules::Action;
-use crate::cluster::{ControllerError, fetch_members};
+use crate::cluster::fetch_members;
 
 /// Interval between requests for the members, and so the time until a removed machine is refused.
 const UPDATE_INTERVAL: Duration = Duration::from_secs(3);
@@ -41,39 +41,23 @@ const PUSH_LIFETIME: Duration = Duration::from_secs(15);
 const ANY_REGISTRY: &str = "registry.invalid";
 
 /// Repositories that a node may change.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum PushRights {
-    /// The leader has requested these pushes.
-    Requested {
-        /// Repositories to push to.
-        repositories: HashSet<String>,
-        /// Set if the node may push to all shared repositories, and delete their tags.
-        manages_shared: bool,
-    },
-    /// The controllers have an older version, which does not say what nodes push.
-    Unknown,
-}
-
-impl Default for PushRights {
-    fn default() -> Self {
-        PushRights::Requested { repositories: HashSet::new(), manages_shared: false }
-    }
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct PushRights {
+    /// Repositories to which the leader has requested pushes.
+    repositories: HashSet<String>,
+    /// Set if the node may push to all shared repositories, and delete their tags.
+    manages_shared: bool,
 }
 
 impl PushRights {
     /// Returns whether these rights allow a change of a repository. The result is false for pulls, which
     /// nodes may make without any push rights.
     pub(crate) fn allows(&self, action: Action, repository: &str) -> bool {
-        let is_shared = is_shared_repository(repository);
-        match (action, self) {
-            (Action::Push, PushRights::Requested { repositories, manages_shared }) => {
-                repositories.contains(repository) || (*manages_shared && is_shared)
-            }
-            (Action::DeleteTag, PushRights::Requested { manages_shared, .. }) => *manages_shared && is_shared,
-            // Older controllers do not say what is requested, so all that a node can need is allowed.
-            (Action::Push, PushRights::Unknown) => true,
-            (Action::DeleteTag, PushRights::Unknown) => is_shared,
-            (Action::Pull | Action::Delete, _) => false,
+        let is_managed = self.manages_shared && is_shared_repository(repository);
+        match action {
+            Action::Push => self.repositories.contains(repository) || is_managed,
+            Action::DeleteTag => is_managed,
+            Action::Pull | Action::Delete => false,
         }
     }
 
@@ -90,7 +74,7 @@ impl PushRights {
             }
         }
         let manages_shared = requests.iter().any(|request| request.store_access() == StoreAccess::Manage);
-        PushRights::Requested { repositories, manages_shared }
+        PushRights { repositories, manages_shared }
     }
 }
 
@@ -120,8 +104,6 @@ enum Membership {
     /// No controller has responded since the registry has joined. The certificates of all members are
     /// accepted, but nodes have no push rights.
     Unreachable,
-    /// The controllers have an older version, which does not list the members.
-    Unsupported,
     /// A controller has listed the members.
     Members {
         controllers: HashSet<String>,
@@ -139,7 +121,6 @@ impl Membership {
         match (self, role) {
             // Users are not members. The module `users` checks them.
             (_, Role::User) => None,
-            (Membership::Unsupported, _) => Some(Arc::new(PushRights::Unknown)),
             (Membership::NotAsked | Membership::Unreachable, _) => Some(Arc::default()),
             (Membership::Members { revoked, .. }, Role::Admin | Role::Registry) => {
                 let is_revoked = revoked
@@ -317,7 +298,6 @@ impl Members {
                 self.store(StoredMembers::from(&members)).await;
                 Ok(Membership::from(members))
             }
-            Ok(Err(ControllerError::Unsupported { .. })) => Ok(Membership::Unsupported),
             Ok(Err(error)) => Err(error.to_string()),
             Err(_) => Err(format!("no controller responded within {} s", UPDATE_TIMEOUT.as_secs())),
         };
@@ -370,14 +350,7 @@ impl Members {
     }
 
     fn replace(&self, new: Membership) {
-        let mut known = self.known.write();
-        if matches!(new, Membership::Unsupported) && !matches!(*known, Membership::Unsupported) {
-            tracing::warn!(
-                "the controllers have an older version: until they are upgraded, nodes may push all images, and removed \
-                 machines keep their access while their certificates are valid"
-            );
-        }
-        *known = new;
+        *self.known.write() = new;
     }
 }
 

@@ -2,7 +2,7 @@
 //! wording, and users can put any text into names.
 //!
 //! The check knows no types. It looks for a search in, or a comparison of, a value that is named like a
-//! sentence. Modules named `legacy*` may do that, because released versions send nothing but the text.
+//! sentence. Modules named `stored_texts*` and `legacy*` may do that, because old data has only the text.
 
 mod exceptions;
 
@@ -81,7 +81,7 @@ pub fn check(root: &Path) -> Result<Vec<String>> {
                 Some(index) => drop(used.insert(index)),
                 None => problems.push(format!(
                     "{path}:{line}: a fact is read from the text of `{reading}`; give the fact a type, or move code \
-                     for released versions to a module named legacy. List the output of other programs in \
+                     for old data to a module named stored_texts. List the output of other programs in \
                      tools/xtask/src/facts/exceptions.rs"
                 )),
             }
@@ -99,7 +99,8 @@ pub fn check(root: &Path) -> Result<Vec<String>> {
 
 /// Returns whether a path is code of the product for the present version.
 fn is_checked(path: &str) -> bool {
-    !path.starts_with("tools/") && !is_test(path) && !path.split('/').any(|part| part.starts_with("legacy"))
+    let reads_old_data = |part: &str| part.starts_with("stored_texts") || part.starts_with("legacy");
+    !path.starts_with("tools/") && !is_test(path) && !path.split('/').any(reads_old_data)
 }
 
 /// Returns whether a path belongs to tests or examples.
@@ -270,7 +271,7 @@ mod tests {
     fn only_the_product_for_the_present_version_is_checked() {
         assert!(is_checked("ctl/src/commands/network.rs"));
         for path in [
-            "ctl/src/commands/legacy_texts.rs",
+            "proto/src/stored_texts.rs",
             "crates/cluster/src/state/legacy/joint_rollback.rs",
             "agent/src/spec/tests.rs",
             "tests/src/cluster.rs",

@@ -16,10 +16,10 @@ use rtnetlink::{LinkMessageBuilder, LinkUnspec, LinkVeth};
 
 use super::routes::{build_gateway_route, link_route, with_preferred_source};
 use super::{Entry, Netlink, Route, derive_mac_address, failed, has_errno};
+use crate::network::NetworkError;
 use crate::network::address::{Cidr, DOCKER_DNS_ADDRESS, both_addresses, dual_stack_addresses};
 use crate::network::attachment::SourceRoute;
 use crate::network::sysctl::{disable_ipv6, enable_ipv6, supports_ipv6, write_sysctl};
-use crate::network::{NetworkError, netns};
 
 /// Name of the interface inside a container, as container images expect it.
 pub(in crate::network) const CONTAINER_INTERFACE: &str = "eth0";
@@ -160,14 +160,6 @@ impl Netlink {
             }
         }
         Ok(())
-    }
-
-    /// Returns whether a container has a route to the DNS server's loopback address. Agents of older versions
-    /// did not add this route.
-    pub(in crate::network) fn has_dns_route(namespace: &Path) -> Result<bool, NetworkError> {
-        // The agent sets this parameter together with the route, so its value shows whether the route exists.
-        let path = Path::new("/proc/sys/net").join(ROUTE_LOCALNET);
-        netns::run_in_namespace(namespace, || std::fs::read_to_string(path)).map(|value| value.trim() == "1")
     }
 
     /// Returns the hardware address of a container's interface.

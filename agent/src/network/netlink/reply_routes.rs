@@ -111,7 +111,7 @@ impl ReplyRule {
 
     /// Returns the agent's rule that has the same action as a listed rule, whatever its priority and mark
     /// are.
-    pub(super) fn guess_from_action(listed: &RuleMessage) -> Option<Self> {
+    fn guess_from_action(listed: &RuleMessage) -> Option<Self> {
         let find_position = |attribute: &RuleAttribute| match attribute {
             RuleAttribute::Table(table) => u16::try_from(table.checked_sub(FIRST_TABLE)?).ok(),
             _ => None,

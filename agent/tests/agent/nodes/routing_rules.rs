@@ -1,4 +1,4 @@
-//! Tests the routing rules for replies beside the rules of other programs, and after an upgrade.
+//! Tests the routing rules for replies beside the rules of other programs, and after a restart of the agent.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -9,21 +9,13 @@ use super::*;
 const TAILSCALE: &str = "ip rule add fwmark 0x80000/0xff0000 lookup main priority 5210
 ip rule add lookup 52 priority 5270
 ip route add 192.168.7.9 dev eth0 table 52";
-/// Replaces the rules by the rules of an earlier agent. The first node has the position 10 in the ingress
-/// network.
-const DOWNGRADE: &str = "for family in -4 -6; do
-  for priority in 747 748 749; do while ip $family rule del priority $priority 2>/dev/null; do :; done; done
-  ip $family rule add nop priority 7482
-  ip $family rule add fwmark 0/0xffff0000 goto 7482 priority 7480
-  ip $family rule add fwmark 0xa0000/0xffff0000 table $((0x5748000a)) priority 7481
-done";
 
 fn list_rules() -> String {
     run("ip", &["-d", "-4", "rule"]) + &run("ip", &["-d", "-6", "rule"])
 }
 
 #[test]
-fn replies_return_beside_a_vpn_and_after_an_upgrade() {
+fn replies_return_beside_a_vpn_and_after_a_restart() {
     in_own_network(|| async {
         let dir = tempfile::tempdir().unwrap();
         create_lan();
@@ -56,9 +48,7 @@ fn replies_return_beside_a_vpn_and_after_an_upgrade() {
         let rules = b.inside(list_rules);
         let gateway = router_b.gateway();
         drop(router_b);
-        b.inside(|| {
-            run("sh", &["-ec", &format!("{DOWNGRADE}\nip link set vx4097 down\nip link del wharf0")])
-        });
+        b.inside(|| run("sh", &["-ec", "ip link set vx4097 down\nip link del wharf0"]));
         let router_b = b.open_router(dir.path()).await;
         assert_eq!((b.inside(list_rules), router_b.gateway()), (rules, gateway));
         server.write_all(b"x").unwrap();

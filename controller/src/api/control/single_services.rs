@@ -15,7 +15,7 @@ use crate::{
     core::propose::{WriteError, parse_request_id},
     features::plans::{
         Change, check_plan, describe_data_effects,
-        legacy_clients::{keep_allowed_sources, keep_container_settings},
+        kept_settings::{keep_allowed_sources, keep_container_settings},
     },
 };
 use wharf_cluster::{

@@ -1,6 +1,6 @@
 //! Series of services, their tasks and their volumes, from the replicated state.
 
-mod legacy;
+mod stored_texts;
 
 use crate::access::views::count_tasks;
 use wharf_cluster::{
@@ -148,7 +148,9 @@ fn find_exit_reason(task: &Task) -> Option<&'static str> {
     match (status.state, status.exit) {
         (_, Some(exit)) if exit.oom_killed => Some("out-of-memory"),
         (TaskState::Failed, _) if status.node_trouble => Some("node"),
-        (TaskState::Failed, _) if status.unhealthy || legacy::is_unhealthy_by_old_text(&status.message) => {
+        (TaskState::Failed, _)
+            if status.unhealthy || stored_texts::is_unhealthy_by_old_text(&status.message) =>
+        {
             Some("unhealthy")
         }
         (TaskState::Rejected, _) | (TaskState::Failed, None) => Some("not-started"),

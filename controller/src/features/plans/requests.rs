@@ -6,9 +6,7 @@
 
 use tonic::Status;
 
-use super::legacy_clients::{
-    keep_allowed_sources, keep_container_name, keep_container_settings, keep_unknown_mounts,
-};
+use super::kept_settings::{keep_allowed_sources, keep_container_settings};
 use super::unmentioned::{find_omission, keep_inactive_services};
 use crate::{
     access::{Requester, refuse},
@@ -180,10 +178,7 @@ fn convert_request(
     let update = if spec.is_some() { SocketUpdate::Whole } else { SocketUpdate::Partial };
     let mut requested: StackSpec = match (spec, changes) {
         (Some(spec), None) => spec.try_into()?,
-        (None, Some(mut changes)) => {
-            keep_unknown_mounts(state, &mut changes);
-            complete_changes(state, changes.try_into()?, expected_version)?
-        }
+        (None, Some(changes)) => complete_changes(state, changes.try_into()?, expected_version)?,
         (None, None) => return Err(Status::invalid_argument("spec: is missing")),
         (Some(_), Some(_)) => {
             return Err(Status::invalid_argument("changes: cannot be combined with a spec"));
@@ -195,9 +190,6 @@ fn convert_request(
         // Drop the settings that the cluster's feature level does not support.
         service.lower_to(state.level());
         let name = ServiceName::new(&requested.name, name);
-        if let Some(known) = state.service_named(&name) {
-            keep_container_name(service, &known.spec);
-        }
         // This records the author, and the rights that the service has through a mounted Docker socket.
         requester.prepare_spec(state, Some(&name), service, &requested.networks, update)?;
     }

@@ -3,8 +3,6 @@
 //! The leader sends one `Step` at a time. The agent answers with replies that show its progress, and marks
 //! the last reply of a step as `done`. Each error names the node.
 
-mod legacy;
-
 use std::{sync::Arc, time::Duration};
 
 use anyhow::{Error, Result, anyhow, bail};
@@ -33,8 +31,6 @@ pub(super) struct AgentJob {
     reports_progress: bool,
     /// True if the open repository is on the disk that has the volume.
     pub(super) shares_disk: bool,
-    /// False for agents that send only the text of an error.
-    names_failures: bool,
     /// Entry in the list of running jobs that shows the progress to users, and the name of the volume.
     shown_in: Option<(Arc<RunningJob>, String)>,
 }
@@ -42,7 +38,7 @@ pub(super) struct AgentJob {
 /// Reason why a job was not started.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum OpenError {
-    /// The agent has refused it, usually because its version has no jobs.
+    /// The agent has refused it.
     #[error("{0}")]
     Refused(String),
     #[error("{0:#}")]
@@ -127,7 +123,6 @@ impl AgentJob {
                 stream,
                 node: node.to_owned(),
                 reports_progress: reply.reports_progress,
-                names_failures: reply.names_failures,
                 shares_disk: false,
                 shown_in: None,
             }),
@@ -143,20 +138,11 @@ impl AgentJob {
         // A service's command shows no progress, and the agent limits its time. So silence is not a failure
         // there.
         let has_timeout = self.reports_progress && !matches!(step, Step::RunCommand(_));
-        let repository = match &step {
-            Step::OpenRepository(request) => Some(request.repository.clone()),
-            _ => None,
-        };
         self.send(step).await?;
         let mut failure = StepFailure::Other;
         loop {
             let received = self.receive_within(if has_timeout { MAX_SILENCE } else { Duration::MAX }).await;
-            let reply = received.map_err(|error| {
-                if !self.names_failures {
-                    failure = legacy::classify_failure(&error, repository.as_deref());
-                }
-                StepError { failure, error }
-            })?;
+            let reply = received.map_err(|error| StepError { failure, error })?;
             failure = reply.failure();
             if let Some((running, volume)) = &self.shown_in
                 && let Some(progress) = reply.progress
@@ -216,12 +202,7 @@ fn describe_silence(node: &str) -> Error {
     )
 }
 
-pub(super) async fn open_stream(
-    sessions: &Sessions,
-    id: NodeId,
-    node: &str,
-    what: What,
-) -> Result<AgentStream> {
+async fn open_stream(sessions: &Sessions, id: NodeId, node: &str, what: What) -> Result<AgentStream> {
     sessions.open_stream(id, what).await.map_err(|error| anyhow!("cannot connect to node {node}: {error}"))
 }
 

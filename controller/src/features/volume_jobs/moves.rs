@@ -23,7 +23,7 @@ use tonic::Status;
 
 use super::{
     ResourceLocks,
-    agent_job::{AgentJob, MAX_SILENCE, OpenError, next_message},
+    agent_job::{AgentJob, MAX_SILENCE, next_message},
     job::{wait_for_interruption, wait_until_unused},
     locks::Resource,
     transfer::{MoveClient, Transfer},
@@ -133,12 +133,7 @@ impl VolumeMover {
         // The proposal is outside of `run_until_cancelled`. A cancelled proposal could still commit, and
         // nobody would end that move.
         match self.propose_move().await? {
-            Some(moving) if moving.from == from => self.finish(moving, transfer).boxed().await,
-            // The volume has changed its node during the pre-copy, which is therefore useless.
-            Some(moving) => {
-                drop(transfer);
-                self.finish(moving, /* transfer */ None).boxed().await
-            }
+            Some(moving) => self.finish(from, moving, transfer).boxed().await,
             None => Ok(()),
         }
     }
@@ -151,38 +146,25 @@ impl VolumeMover {
         }
     }
 
-    /// Copies most of the data while the tasks run. Returns `None` if an agent is too old for that, and can
-    /// only copy a volume as a whole.
-    async fn copy_while_running(&self, from: NodeId) -> Result<Option<Transfer>> {
+    /// Copies most of the data while the tasks run.
+    async fn copy_while_running(&self, from: NodeId) -> Result<Transfer> {
         let from_name = self.find_node_name(from);
         let to_name = self.find_node_name(self.to);
         let state = self.core.published.state();
         self.client.running.begin_step(&format!("measuring it on {from_name}, and preparing {to_name}"));
         let source =
-            AgentJob::open(&self.sessions, &state, from, &from_name, &self.name, &self.client.running).await;
+            AgentJob::open(&self.sessions, &state, from, &from_name, &self.name, &self.client.running)
+                .await?;
         let target =
-            AgentJob::open(&self.sessions, &state, self.to, &to_name, &self.name, &self.client.running).await;
-        let mut transfer = match (source, target) {
-            (Ok(source), Ok(target)) => Transfer { source, target },
-            (Err(OpenError::Unreachable(reason)), _) | (_, Err(OpenError::Unreachable(reason))) => {
-                return Err(reason);
-            }
-            (Err(OpenError::Refused(reason)), _) | (_, Err(OpenError::Refused(reason))) => {
-                // An agent that refuses is too old. It supports no size limits either, and would reject the
-                // volume's tasks.
-                if state.volume(&self.name).is_some_and(|volume| volume.spec.size_limit().is_some()) {
-                    bail!("it has a size limit, which needs newer agents ({reason})");
-                }
-                self.client.send_note(format!("the tasks stop during the whole copy ({reason})"));
-                return Ok(None);
-            }
-        };
+            AgentJob::open(&self.sessions, &state, self.to, &to_name, &self.name, &self.client.running)
+                .await?;
+        let mut transfer = Transfer { source, target };
         let total = transfer.source.run(Step::PrepareMove(NoArguments {})).await?.bytes;
         transfer.target.run(Step::StartCopy(total)).await?;
         self.pull_images().await;
         self.client.send_note(format!("copying it from {from_name} to {to_name} while its tasks run"));
         transfer.copy_in_rounds(Some((&self.client, total))).await?;
-        Ok(Some(transfer))
+        Ok(transfer)
     }
 
     /// Has the new node pull the images of the volume's tasks, so that their successors need not wait for
@@ -209,17 +191,17 @@ impl VolumeMover {
         }
     }
 
-    /// Waits until no task uses the volume, copies the rest, and records the end of the move. Without the
-    /// `transfer` of a pre-copy, it copies the whole volume.
-    async fn finish(&self, moving: VolumeMove, transfer: Option<Transfer>) -> Result<(), Status> {
-        let copy = async {
+    /// Waits until no task uses the volume, copies the rest, and records the end of the move. `transfer` has
+    /// the pre-copy from the node `from`.
+    async fn finish(&self, from: NodeId, moving: VolumeMove, mut transfer: Transfer) -> Result<(), Status> {
+        let copy = async move {
+            if moving.from != from {
+                bail!("it has changed its node during the copy; try again");
+            }
             wait_until_unused(&self.core, &self.name, &[moving.from, moving.to], &|note| {
                 self.client.send_note(note);
             })
             .await?;
-            let Some(mut transfer) = transfer else {
-                return self.copy_whole_volume(moving).await;
-            };
             self.client.send_note(format!(
                 "copying the last changes, and checking the copy on {}",
                 self.find_node_name(self.to)

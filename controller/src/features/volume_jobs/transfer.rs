@@ -21,7 +21,7 @@ use wharf_proto::v1::{
 };
 
 /// Interval between progress messages to the client.
-pub(super) const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Client that has requested a move. Sending fails only if it has disconnected, which cancels the move.
 #[derive(Clone)]

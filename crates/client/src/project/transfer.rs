@@ -18,16 +18,7 @@ impl Client {
             let mut api = ProjectApiClient::new(transport).max_decoding_message_size(MAX_MESSAGE_BYTES);
             api.read_project(request.clone()).await
         });
-        match response.await {
-            Ok(response) => response.project.map(StoredProject::try_from).transpose(),
-            // Older controllers store no projects.
-            Err(error)
-                if error.status().is_some_and(|status| status.code() == tonic::Code::Unimplemented) =>
-            {
-                Ok(None)
-            }
-            Err(error) => Err(error),
-        }
+        response.await?.project.map(StoredProject::try_from).transpose()
     }
 
     /// Uploads the chunks with the digests in `missing`.

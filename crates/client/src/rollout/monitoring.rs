@@ -1,12 +1,9 @@
 //! Follows the controller's verdict on new tasks that no release waits for, as after scaling.
 
-use super::{
-    ServiceStatus, StateBeforeChange,
-    legacy_monitor::{TaskMonitor, monitor_new_tasks, monitor_time},
-};
+use super::{ServiceStatus, StateBeforeChange};
 use std::time::Duration;
 use tokio::time::Instant;
-use wharf_proto::v1::{Service, Task};
+use wharf_proto::v1::Service;
 
 /// Longest time between two questions to the controller.
 const MAX_PAUSE: Duration = Duration::from_secs(60);
@@ -18,27 +15,12 @@ pub(super) struct Monitoring {
     due: Option<Instant>,
     /// Longest time that the verdicts of the present check have left.
     longest: Option<Duration>,
-    legacy: TaskMonitor,
 }
 
 impl Monitoring {
-    pub(super) fn observe(&mut self, task: &Task) {
-        self.legacy.observe(task);
-    }
-
     /// Returns the status of a service whose tasks all run.
-    pub(super) fn judge(
-        &mut self,
-        before: &StateBeforeChange,
-        service: &Service,
-        tasks: &[&Task],
-    ) -> ServiceStatus {
-        let Some(verdict) = &service.verdict else {
-            return match monitor_time(service) {
-                Some(period) => monitor_new_tasks(&mut self.legacy, before, service, tasks, period),
-                None => ServiceStatus::Done,
-            };
-        };
+    pub(super) fn judge(&mut self, before: &StateBeforeChange, service: &Service) -> ServiceStatus {
+        let Some(verdict) = &service.verdict else { return ServiceStatus::Done };
         // If the newest task ran before the command, the command has started none.
         if verdict.monitor_left == 0 || before.running.contains(&verdict.monitored_task) {
             return ServiceStatus::Done;
@@ -52,7 +34,7 @@ impl Monitoring {
         let now = Instant::now();
         let left = self.longest.take();
         self.due = left.map(|left| self.due.unwrap_or(now + left));
-        self.due.or(self.legacy.take_next_end())
+        self.due
     }
 
     /// Records that the time of [`Monitoring::find_next_question`] has come. Returns whether a verdict is

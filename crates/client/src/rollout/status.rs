@@ -34,7 +34,7 @@
 //! | `unplaceable` | true if that reason lasts until a user changes the service or a node |
 //! | `waiting` | text that names what the service waits for, such as a dependency or its first node; else empty |
 
-use super::{legacy::decide_by_rollout, legacy_counts};
+use super::without_release::decide_by_rollout;
 use wharf_cluster::{
     keywords::Keyword,
     model::{ExecutionState, NodeState, RestartCondition, RolloutState, TaskState},
@@ -64,7 +64,7 @@ pub fn service_status(service: &Service, tasks: &[&Task], is_old: impl Fn(&Task)
     if let Some(reason) = explain_exhausted_attempts(service, tasks) {
         return ServiceStatus::Failed(reason);
     }
-    if count_settled(service, tasks) < service.desired
+    if count_settled(service) < service.desired
         && let Some(reason) = explain_repeated_failures(service, tasks, is_old)
     {
         return ServiceStatus::Failed(reason);
@@ -116,8 +116,8 @@ pub(super) fn explain_later_failures(
     tasks: &[&Task],
     is_old: impl Fn(&Task) -> bool,
 ) -> Option<String> {
-    let is_retried = !service.is_job() && restart_policy(service).0 != Some(RestartCondition::None);
-    if !is_retried || count_settled(service, tasks) >= service.desired {
+    let is_retried = !service.is_job() && find_restart_condition(service) != Some(RestartCondition::None);
+    if !is_retried || count_settled(service) >= service.desired {
         return None;
     }
     explain_repeated_failures(service, tasks, is_old)
@@ -140,16 +140,16 @@ fn find_obstacle(service: &Service, tasks: &[&Task]) -> Option<ServiceStatus> {
 }
 
 /// Returns the number of slots that a command need not wait for.
-fn count_settled(service: &Service, tasks: &[&Task]) -> u32 {
+fn count_settled(service: &Service) -> u32 {
     // Tasks that more important tasks of their stack have preempted count as reached. The plan has announced
     // the preemption, so the command does not wait for them.
-    legacy_counts::count_reached_with_fallback(service, tasks).saturating_add(service.preempted)
+    count_reached(service).saturating_add(service.preempted)
 }
 
 /// Returns whether a service has its desired tasks and no others, or else what it waits for.
 fn compare_counts(service: &Service, tasks: &[&Task]) -> ServiceStatus {
     let stopping = tasks.iter().filter(|task| is_stopping(task)).count();
-    let reached = count_settled(service, tasks);
+    let reached = count_settled(service);
     let has_surplus = !service.is_job() && service.running > service.desired;
     // A global service without a suitable node has no desired tasks, but is not done. It is recognized by
     // `waiting`, which names what a service waits for: a dependency, or a node that may become suitable.
@@ -234,7 +234,7 @@ pub(super) fn explain_exhausted_attempts(service: &Service, tasks: &[&Task]) -> 
     Some(format!("{ended}{}", restart_hint(name)))
 }
 
-pub(super) fn restart_hint(service: &str) -> String {
+fn restart_hint(service: &str) -> String {
     format!("; no restart attempts are left; to start it again, use: wharf restart {service}")
 }
 
@@ -304,12 +304,12 @@ fn is_stopping(task: &Task) -> bool {
     is_active(task) && task.must_stop()
 }
 
-/// Returns the condition of the restart policy, and the maximum number of restarts.
-pub(super) fn restart_policy(service: &Service) -> (Option<RestartCondition>, Option<u32>) {
+/// Returns the condition of the restart policy.
+fn find_restart_condition(service: &Service) -> Option<RestartCondition> {
     let template = service.spec.as_ref().and_then(|spec| spec.template.as_ref());
     match template.and_then(|template| template.restart.as_ref()) {
-        Some(restart) => (RestartCondition::from_keyword(&restart.condition), restart.max_attempts),
-        None => (Some(RestartCondition::Any), None),
+        Some(restart) => RestartCondition::from_keyword(&restart.condition),
+        None => Some(RestartCondition::Any),
     }
 }
 
@@ -320,9 +320,7 @@ fn explain_repeated_failures(
     tasks: &[&Task],
     is_old: impl Fn(&Task) -> bool,
 ) -> Option<String> {
-    let Some(verdict) = &service.verdict else {
-        return legacy_counts::explain_repeated_failures(service, tasks, is_old);
-    };
+    let verdict = service.verdict.as_ref()?;
     // Services and tasks are watched separately, so the end of a task may not have been received yet.
     let find_failure =
         |id: &String| tasks.iter().copied().find(|task| task.id == *id && is_final(task) && !is_old(task));
@@ -331,7 +329,7 @@ fn explain_repeated_failures(
 }
 
 /// Describes a slot whose tasks have ended `count` times, by the `last` of them.
-pub(super) fn describe_failures(last: &Task, count: usize) -> String {
+fn describe_failures(last: &Task, count: usize) -> String {
     let times = if count == 1 { String::new() } else { format!(" {count} times") };
     let reason = match last.message.as_str() {
         "" if last.state() == Some(TaskState::Complete) => {

@@ -451,7 +451,6 @@ fn a_route_never_lacks_its_options_of_tls() {
     );
     let table = Routing::derive(&world.state).table;
     assert_eq!(table.handshakes.find_name("eu.shop.org"), "staff");
-    assert!(matches!(table.lower_for_old_agents().unwrap().routes[0].target, RouteTarget::Broken(_)));
     for (rule, name, reason) in [
         ("Host(`a.shop.org`)", "modern", "only one"),
         ("Path(`/`)", "modern", "limited by Host"),
@@ -462,47 +461,6 @@ fn a_route_never_lacks_its_options_of_tls() {
             matches!(&routing.table.routes[1].target, RouteTarget::Broken(found) if found.contains(reason)),
             "{routing:?}"
         );
-    }
-}
-
-#[test]
-fn old_agents_lose_only_the_routes_with_new_middlewares() {
-    let mut world = World::at_newest_level(1);
-    assert_eq!(apply(&mut world, "plain", "wharf.route=a.test").table.lower_for_old_agents(), None);
-    for middleware in [
-        "inflightreq.amount=1",
-        "basicauth.usersfile=/users",
-        "errors.status=404\n~middlewares.m.errors.service=pages",
-    ] {
-        let labels = format!(
-            "{BARE}\n~routers.a.middlewares=m\n~services.pages.loadbalancer.server.port=80\n~middlewares.m.{middleware}"
-        );
-        let mut command = change_services(create_stack("shop", &labels), |spec| {
-            let source = "shop_users".to_owned();
-            let version = String::new();
-            let target = "/users".to_owned();
-            spec.template.container.files.push(FileUse {
-                kind: FileKind::Secret,
-                source,
-                version,
-                target,
-                uid: 0,
-                gid: 0,
-                mode: 0o444,
-            });
-        });
-        if let Command::ApplyStack { spec, .. } = &mut command {
-            let file =
-                FileSpec { version: "1".to_owned(), data: Some(vec![1].into()), ..FileSpec::default() };
-            spec.files_mut(FileKind::Secret).insert("shop_users".to_owned(), file);
-        }
-        let table = derive_after(&mut world, command).table;
-        let lowered = table.lower_for_old_agents().unwrap();
-        assert!(matches!(
-            (&table.routes[0].target, &lowered.routes[0].target),
-            (RouteTarget::Tasks(_), RouteTarget::Broken(_))
-        ));
-        assert_eq!((lowered.routes[0].steps.len(), &lowered.routes[1]), (0, &table.routes[1]));
     }
 }
 

@@ -2,7 +2,7 @@
 
 use crate::{
     client::{Client, request_id},
-    failure::{Failure, Result, explain_unknown_call},
+    failure::{Failure, Result},
     output::{
         Table, print_line,
         time::{format_age, format_timestamp, now_millis},
@@ -116,9 +116,6 @@ pub async fn activate(client: &Client, yes: bool) -> Result<()> {
     );
     confirm(&question, yes).await?;
     let request = ActivateClusterRequest { request_id: request_id() };
-    let explain = |status| explain_unknown_call(status, "is never silent");
-    client
-        .write(request, async |mut api, request| api.activate_cluster(request).await.map_err(explain))
-        .await?;
+    client.write(request, async |mut api, request| api.activate_cluster(request).await).await?;
     print_line("the cluster is no longer silent")
 }

@@ -9,8 +9,6 @@
 //! This module publishes only events that do not follow from a container's state. The module `events` derives
 //! the others, such as `start` and `die`.
 
-mod legacy;
-
 use std::{sync::Arc, time::Duration};
 
 use http::StatusCode;
@@ -62,7 +60,7 @@ pub(super) async fn start(engine: &Arc<Engine>, mut call: Call, name: &str) -> R
     };
     let result = engine.act(&container.task.id, request).await;
     let error = match result {
-        Ok(answer) if answer.code == 0 && (answer.was_running || legacy::says_running(&answer)) => {
+        Ok(answer) if answer.code == 0 && answer.was_running => {
             return Ok(reply::empty(StatusCode::NOT_MODIFIED));
         }
         Ok(answer) if answer.code == 0 => return Ok(reply::empty(StatusCode::NO_CONTENT)),
@@ -134,8 +132,7 @@ pub(super) async fn stop(engine: &Arc<Engine>, call: &Call, name: &str) -> Reply
     let events = engine.events.begin_stop(&container, find_stop_signal(&container, &options));
     if container.is_standalone() {
         let ended = engine.act(&container.task.id, What::Stop(options)).await?;
-        let was_stopped_already = ended.has_exited || legacy::says_exited(&ended);
-        if was_stopped_already {
+        if ended.has_exited {
             return Ok(reply::empty(StatusCode::NOT_MODIFIED));
         }
     } else {
@@ -182,17 +179,8 @@ fn find_stop_signal(container: &Container, options: &StopContainer) -> i32 {
 async fn stop_task(engine: &Engine, container: &Container, options: &StopContainer) -> Result<(), ApiError> {
     let signal = if options.signal == 0 { signal::TERM } else { options.signal };
     let request = Kill { signal, stop: Some(options.clone()) };
-    let ended = engine.act(&container.task.id, What::Kill(request)).await?;
-    // The node has completed the stop, so only the cluster's state has to catch up. An older agent ignores
-    // `stop`, and does not say so.
-    if ended.has_exited || legacy::says_exited(&ended) {
-        return wait_for_exit(engine, container).await;
-    }
-    legacy::finish_stop(engine, container, options).await
-}
-
-/// Waits until the cluster shows that the container no longer runs.
-async fn wait_for_exit(engine: &Engine, container: &Container) -> Result<(), ApiError> {
+    engine.act(&container.task.id, What::Kill(request)).await?;
+    // The node has completed the stop, so only the cluster's state has to catch up.
     wait::wait_for_state(engine, container.task_id(), |now| !now.is_running()).await
 }
 

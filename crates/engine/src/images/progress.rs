@@ -157,8 +157,8 @@ mod tests {
 
     #[test]
     fn errors_contain_the_exit_code_of_a_command() {
-        let message =
-            error_message(&tonic::Status::internal("line 3: the command failed with exit code 7").into());
+        let cause = wharf_proto::v1::Cause { exit_code: Some(7), ..Default::default() };
+        let message = error_message(&cause.attach(tonic::Status::internal("the command failed")).into());
         assert_eq!(message["errorDetail"]["code"], 7);
         let message = error_message(&ApiError::internal("no space"));
         assert_eq!(message, json!({ "errorDetail": { "message": "no space" }, "error": "no space" }));

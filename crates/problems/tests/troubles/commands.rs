@@ -15,19 +15,6 @@ fn a_remedy_has_exactly_its_words_and_only_one_for_a_client_gets_the_context() {
 }
 
 #[test]
-fn the_remedies_of_a_released_controller_get_the_context_too() {
-    for (command, expected) in [
-        ("wharf node rm 'wharf a'", "wharf --context drill node rm 'wharf a'"),
-        ("wharf doctor --local", "wharf doctor --local"),
-        ("wharf-agent reset", "wharf-agent reset"),
-        ("df -h; dmesg | tail", "df -h; dmesg | tail"),
-    ] {
-        let remedy = Remedy { command: command.to_owned(), ..Remedy::default() };
-        assert_eq!(remedy.format_command(DRILL), expected);
-    }
-}
-
-#[test]
 fn a_reason_loses_whole_escape_sequences() {
     let problem = describe_proxy_failure("a1", "\x1b[1;31mFATAL\x1b[0m no \u{202e}database");
     assert_eq!(problem.reason, "FATAL no database");

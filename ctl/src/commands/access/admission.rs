@@ -7,7 +7,6 @@ use crate::{
     cli::Admission,
     client::Client,
     failure::{Failure, Result},
-    operations::rights::explain_old_version,
     output::advise,
     prompts::confirm,
 };
@@ -64,9 +63,7 @@ pub(super) async fn update_firewalls(client: &Client, added: &[AddressRange], fo
 /// agrees. `--add-permits` (`is_confirmed`) agrees only to the harmless ones.
 async fn offer_permits(client: &Client, name: &str, is_confirmed: bool) -> Result<()> {
     let request = &GetRightsRequest { account: name.to_owned(), list_missing_permits: true };
-    let rights = client
-        .call(|mut api| async move { api.get_rights(request.clone()).await.map_err(explain_old_version) })
-        .await?;
+    let rights = client.call(|mut api| async move { api.get_rights(request.clone()).await }).await?;
     for (stack, permit) in rights.missing_permits {
         let words = permit.allowed.iter().map(|entry| quote_word(entry)).collect::<Vec<_>>().join(" ");
         let shown = quote_word(&stack);

@@ -5,7 +5,6 @@ use crate::{
     cli::{Format, RoleChanges},
     client::{Client, request_id},
     failure::{Failure, NOT_FOUND, Result},
-    operations::rights::explain_old_version,
     output::{advise_wharf, print_line, print_list},
     steps::accounts::request,
 };
@@ -32,21 +31,13 @@ pub(super) async fn store(client: &Client, record: AccessRecord) -> Result<()> {
 /// Stores a record. With `try_provider`, the leader first reads the keys of the provider in it.
 pub(super) async fn store_checked(client: &Client, record: AccessRecord, try_provider: bool) -> Result<()> {
     let request = StoreAccessRequest { request_id: request_id(), record: Some(record), try_provider };
-    client
-        .write(request, async |mut api, request| api.store_access(request).await.map_err(explain_old_version))
-        .await
-        .map(drop)
+    client.write(request, async |mut api, request| api.store_access(request).await).await.map(drop)
 }
 
 pub(super) async fn remove(client: &Client, kind: AccessKind, name: &str) -> Result<()> {
     let request =
         RemoveAccessRequest { request_id: request_id(), kind: kind.to_string(), name: name.to_owned() };
-    client
-        .write(request, async |mut api, request| {
-            api.remove_access(request).await.map_err(explain_old_version)
-        })
-        .await
-        .map(drop)
+    client.write(request, async |mut api, request| api.remove_access(request).await).await.map(drop)
 }
 
 /// Prints records. `create_row` returns the cells after the name.

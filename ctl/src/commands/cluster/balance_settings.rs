@@ -3,15 +3,10 @@
 use crate::{
     cli::Switch,
     client::{Client, request_id},
-    failure::{Result, explain_unknown_call},
+    failure::Result,
     output::print_line,
 };
-use tonic::Status;
 use wharf_proto::v1::{BalanceSettings, SetBalanceRequest};
-
-pub(super) fn explain(status: Status) -> Status {
-    explain_unknown_call(status, "cannot rebalance yet")
-}
 
 /// Changes the settings that are `Some`, and returns all settings.
 pub(super) async fn set_balance(
@@ -20,9 +15,7 @@ pub(super) async fn set_balance(
     checks_node_loss: Option<bool>,
 ) -> Result<BalanceSettings> {
     let request = SetBalanceRequest { request_id: request_id(), stable_millis, checks_node_loss };
-    client
-        .write(request, |mut api, request| async move { api.set_balance(request).await.map_err(explain) })
-        .await
+    client.write(request, |mut api, request| async move { api.set_balance(request).await }).await
 }
 
 /// Sets whether the loss of each node is checked, and prints that.

@@ -3,7 +3,7 @@
 use crate::{
     cli::ControllerCommand,
     client::{Client, list_request, request_id},
-    failure::{Result, explain_unknown_call},
+    failure::Result,
     output::{print_line, time::now_millis},
     prompts::confirm,
     steps::lists,
@@ -54,10 +54,7 @@ pub(crate) async fn run(client: &Client, command: ControllerCommand) -> Result<(
 /// theirs.
 async fn reset_time(client: &Client) -> Result<()> {
     let request = ResetTimeRequest { request_id: request_id(), clock: now_millis() };
-    let explain = |status| explain_unknown_call(status, "cannot set its time back");
-    let reply = client
-        .write(request, async |mut api, request| api.reset_time(request).await.map_err(explain))
-        .await?;
+    let reply = client.write(request, async |mut api, request| api.reset_time(request).await).await?;
     // `lead` is the number of milliseconds by which the cluster's time was ahead.
     match Duration::from_secs(reply.lead / 1000) {
         Duration::ZERO => print_line("the cluster's time is not ahead of the controllers' clocks"),

@@ -3,7 +3,7 @@
 use crate::{
     cli::Format,
     client::Client,
-    failure::{Result, explain_unknown_call},
+    failure::Result,
     operations::shortfalls::count_tasks,
     output::{Table, print_line, print_name, print_sentence, print_value},
 };
@@ -14,11 +14,8 @@ use wharf_proto::v1::{NodeLossPlan, PlanNodeLossRequest};
 /// # Errors
 /// If the cluster rejects the request.
 pub(crate) async fn plan(client: &Client, nodes: &[String], format: Format) -> Result<()> {
-    let explain = |status| explain_unknown_call(status, "cannot plan the loss of a node");
     let request = &PlanNodeLossRequest { nodes: nodes.to_vec() };
-    let plan = client
-        .call(|mut api| async move { api.plan_node_loss(request.clone()).await.map_err(explain) })
-        .await?;
+    let plan = client.call(|mut api| async move { api.plan_node_loss(request.clone()).await }).await?;
     match format {
         Format::Table | Format::Wide => {
             print_line(&describe_plan(&plan, &nodes.join(" and ")))?;

@@ -4,7 +4,7 @@
 use crate::{
     cli::{AddTarget, Format, NotifyCommand, Severity, SilencedProblems},
     client::{Client, request_id},
-    failure::{Failure, Result, explain_unknown_call},
+    failure::{Failure, Result},
     output::{
         print_line, print_list,
         time::{format_age, format_due},
@@ -75,10 +75,7 @@ async fn call<T>(
     call: impl AsyncFn(NotifyApiClient<Transport>) -> std::result::Result<Response<T>, Status>,
 ) -> Result<T> {
     let call = &call;
-    let explain = |status| explain_unknown_call(status, "sends no messages yet");
-    client
-        .call_service(|channel| async move { call(NotifyApiClient::new(channel)).await.map_err(explain) })
-        .await
+    client.call_service(|channel| async move { call(NotifyApiClient::new(channel)).await }).await
 }
 
 /// Returns a duration in milliseconds. Rejects 0, which in a request would end a silence or mean "no

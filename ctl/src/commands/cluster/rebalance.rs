@@ -1,6 +1,6 @@
 //! `wharf rebalance`: shows the moves that even out the load of the nodes, and makes them.
 
-use super::balance_settings::{explain, set_balance};
+use super::balance_settings::set_balance;
 use crate::{
     cli::{Format, Rebalance, Switch},
     client::{Client, request_id},
@@ -33,9 +33,7 @@ pub(crate) async fn rebalance(client: &Client, args: Rebalance, wait_timeout: Du
         return set_automatic(client, switch, args.stable_for).await;
     }
     let request = &PlanRebalanceRequest { names: resolve_names(client, &args.names).await?, live: args.live };
-    let plan = client
-        .call(|mut api| async move { api.plan_rebalance(request.clone()).await.map_err(explain) })
-        .await?;
+    let plan = client.call(|mut api| async move { api.plan_rebalance(request.clone()).await }).await?;
     match args.output {
         Format::Table | Format::Wide => print_line(&describe_plan(&plan))?,
         Format::Json | Format::Yaml => print_value(&plan, args.output)?,

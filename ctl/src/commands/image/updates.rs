@@ -4,7 +4,7 @@
 use crate::{
     cli::ImageUpdates,
     client::{Client, request_id},
-    failure::{Result, explain_unknown_call},
+    failure::Result,
     output::{Table, print_line},
 };
 use wharf_proto::v1::SetImageUpdatesRequest;
@@ -22,12 +22,8 @@ pub(super) async fn run(client: &Client, args: ImageUpdates) -> Result<()> {
     ];
     let settings = settings.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect();
     let request = SetImageUpdatesRequest { request_id: request_id(), settings };
-    let stored = client
-        .write(request, |mut api, request| async move {
-            let result = api.set_image_updates(request).await;
-            result.map_err(|status| explain_unknown_call(status, "has no image updates yet"))
-        })
-        .await?;
+    let stored =
+        client.write(request, |mut api, request| async move { api.set_image_updates(request).await }).await?;
     let mut table = Table::new(&["SETTING", "VALUE"]);
     for (name, value) in stored.settings {
         table.add_row(vec![name, value]);

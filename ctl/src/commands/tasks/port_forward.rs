@@ -1,7 +1,5 @@
 //! `wharf port-forward`: connects local TCP ports to ports of a task, through a controller.
 
-mod legacy;
-
 use std::{future::pending, net::IpAddr, pin::pin, time::Duration};
 use wharf_units::text::escape_value;
 
@@ -98,19 +96,10 @@ async fn listen(address: IpAddr, ports: PortPair) -> Result<TcpListener> {
 /// Returns a session whose connection the task has accepted.
 async fn connect(client: &Client, target: &str, port: u16) -> Result<Session> {
     let what = Some(What::Connect(PortConnection { port: port.into() }));
-    let connected = async {
-        let mut session = open_session(client, Interaction { target: target.to_owned(), what }).await?;
-        // The first frame confirms the connection.
-        session.next_frame().await?;
-        Ok(session)
-    };
-    connected.await.map_err(|mut failure: Failure| {
-        if legacy::is_unsupported(&failure.message) {
-            failure.message =
-                format!("cannot forward ports of {target}: upgrade the controllers and its node first");
-        }
-        failure
-    })
+    let mut session = open_session(client, Interaction { target: target.to_owned(), what }).await?;
+    // The first frame confirms the connection.
+    session.next_frame().await?;
+    Ok(session)
 }
 
 async fn serve_connection(client: &Client, target: &str, port: u16, mut stream: TcpStream) {

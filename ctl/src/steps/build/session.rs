@@ -8,8 +8,6 @@
 //!
 //! A spawned task does all the sending, while `MessageHandler` processes what the node sends.
 
-mod legacy;
-
 use crate::{
     client::Client,
     failure::{Failure, Result},
@@ -152,12 +150,10 @@ async fn receive_messages(
 /// Converts the error of a build. The node reports errors in the Dockerfile without the file's name.
 fn build_error(dockerfile_name: &str, status: &Status) -> Failure {
     let cause = Cause::read(status);
-    let line = cause.line.and_then(|line| line.try_into().ok());
-    let Some(line) = line.or_else(|| legacy::find_line(status)) else { return status.clone().into() };
-    let text = match cause.line_prefix {
-        0 => legacy::remove_line(status, line),
-        length => status.message().get(length as usize..).unwrap_or(status.message()),
+    let Some(line) = cause.line.and_then(|line| usize::try_from(line).ok()) else {
+        return status.clone().into();
     };
+    let text = status.message().get(cause.line_prefix as usize..).unwrap_or(status.message());
     dockerfile_error(dockerfile_name, &DockerfileError::new(line, text))
 }
 

@@ -6,7 +6,7 @@
 
 use crate::{
     client::Client,
-    failure::{Failure, Result, explain_unknown_call},
+    failure::{Failure, Result},
     output::{advise_wharf, print_sentence},
     prompts::confirm,
     steps::{
@@ -61,7 +61,7 @@ impl Drain<'_> {
     /// # Errors
     /// If the user declines.
     pub(crate) async fn announce_harm(&self, yes: bool) -> Result<()> {
-        // An older cluster cannot plan a drain. The request for the drain reports all other errors itself.
+        // The request for the drain reports errors itself.
         let PlanDrainResponse { mut tasks, outages, .. } =
             self.request_plan(/* volumes */ false).await.unwrap_or_default();
         for outage in &outages {
@@ -179,11 +179,8 @@ impl Drain<'_> {
     /// Asks the cluster what a drain would do now. With `volumes`, the plan also chooses new nodes for the
     /// volumes.
     pub(crate) async fn request_plan(&self, volumes: bool) -> Result<PlanDrainResponse> {
-        let explain = |status| explain_unknown_call(status, "cannot plan a drain");
         let request = &PlanDrainRequest { node: self.node.to_owned(), volumes, is_paced: !self.at_once };
-        self.client
-            .call(|mut api| async move { api.plan_drain(request.clone()).await.map_err(explain) })
-            .await
+        self.client.call(|mut api| async move { api.plan_drain(request.clone()).await }).await
     }
 
     fn describe_move(&self, PlannedVolumeMove { volumes, to, reason, .. }: &PlannedVolumeMove) -> String {

@@ -285,7 +285,7 @@ impl ControlApi for FakeControl {
     }
 
     async fn plan_undo(&self, _: Request<v1::PlanUndoRequest>) -> Reply<v1::UndoPlan> {
-        Err(Status::unimplemented("controllers of feature level 7 do not have this call"))
+        Err(Status::unimplemented("not supported by the fake controller"))
     }
 
     async fn undo_rollout(&self, request: Request<UndoRolloutRequest>) -> Reply<WriteResponse> {
@@ -316,7 +316,7 @@ impl ControlApi for FakeControl {
         &self,
         _: Request<wharf_proto::v1::ListDeletedVolumesRequest>,
     ) -> Reply<wharf_proto::v1::DeletedVolumes> {
-        Err(Status::unimplemented("not supported by the fake controller"))
+        Ok(Response::new(v1::DeletedVolumes::default()))
     }
 
     async fn undelete_volume(
@@ -411,44 +411,44 @@ impl ControlApi for FakeControl {
         {
             return Err(Status::internal("the planning has failed"));
         }
-        Err(Status::unimplemented("controllers of feature level 8 do not have this call"))
+        Ok(Response::new(v1::RemovalPlan::default()))
     }
 
     async fn plan_drain(&self, request: Request<v1::PlanDrainRequest>) -> Reply<v1::PlanDrainResponse> {
         let at_once = self.0.outages_at_once.lock().unwrap().clone();
         if at_once.is_empty() {
-            return Err(Status::unimplemented("controllers of feature level 5 do not have this call"));
+            return Err(Status::unimplemented("not supported by the fake controller"));
         }
         let outages = if request.into_inner().is_paced { Vec::new() } else { at_once };
         Ok(Response::new(v1::PlanDrainResponse { outages, ..v1::PlanDrainResponse::default() }))
     }
 
     async fn plan_node_loss(&self, _: Request<v1::PlanNodeLossRequest>) -> Reply<v1::NodeLossPlan> {
-        Err(Status::unimplemented("controllers of feature level 5 do not have this call"))
+        Err(Status::unimplemented("not supported by the fake controller"))
     }
 
     async fn plan_rebalance(&self, _: Request<v1::PlanRebalanceRequest>) -> Reply<v1::RebalancePlan> {
-        Err(Status::unimplemented("controllers of feature level 5 do not have this call"))
+        Err(Status::unimplemented("not supported by the fake controller"))
     }
 
     async fn rebalance(&self, _: Request<v1::RebalanceRequest>) -> Reply<v1::RebalanceResponse> {
-        Err(Status::unimplemented("controllers of feature level 5 do not have this call"))
+        Err(Status::unimplemented("not supported by the fake controller"))
     }
 
     async fn activate_cluster(&self, _: Request<v1::ActivateClusterRequest>) -> Reply<v1::WriteResponse> {
-        Err(Status::unimplemented("controllers of feature level 7 do not have this call"))
+        Err(Status::unimplemented("not supported by the fake controller"))
     }
 
     async fn reset_time(&self, _: Request<v1::ResetTimeRequest>) -> Reply<v1::ResetTimeResponse> {
-        Err(Status::unimplemented("controllers of feature level 6 do not have this call"))
+        Err(Status::unimplemented("not supported by the fake controller"))
     }
 
     async fn set_subnet_pool(&self, _: Request<v1::SetSubnetPoolRequest>) -> Reply<v1::SubnetPool> {
-        Err(Status::unimplemented("controllers of feature level 6 do not have this call"))
+        Err(Status::unimplemented("not supported by the fake controller"))
     }
 
     async fn set_balance(&self, _: Request<v1::SetBalanceRequest>) -> Reply<v1::BalanceSettings> {
-        Err(Status::unimplemented("controllers of feature level 5 do not have this call"))
+        Err(Status::unimplemented("not supported by the fake controller"))
     }
 
     async fn set_availability(&self, request: Request<SetAvailabilityRequest>) -> Reply<WriteResponse> {
@@ -463,9 +463,7 @@ impl ControlApi for FakeControl {
         let mut answers = self.0.drain.lock().unwrap();
         let answer = if answers.len() > 1 { answers.pop_front() } else { answers.front().cloned() };
         answer
-            .unwrap_or_else(|| {
-                Err(Status::unimplemented("controllers of feature level 8 do not have this call"))
-            })
+            .unwrap_or_else(|| Err(Status::unimplemented("not supported by the fake controller")))
             .map(Response::new)
     }
 

@@ -38,9 +38,6 @@ pub(super) struct ProxyData {
     private_hosts: BTreeSet<String>,
     /// Table of `routing` as JSON.
     table: Bytes,
-    /// Table without the features that agents of feature level 5 do not know; `None` if it has no such
-    /// features.
-    lowered_table: Option<Bytes>,
     /// False if `routing` has to be derived again. That happens only when it is needed, so that many events
     /// cost it once.
     is_current: bool,
@@ -57,20 +54,12 @@ impl ProxyData {
             self.private_hosts = list_private_hosts(&self.routing);
             // Serializing cannot fail, because JSON supports all keys of a table.
             self.table = serde_json::to_vec(&self.routing.table).unwrap_or_default().into();
-            let lowered = self.routing.table.lower_for_old_agents();
-            self.lowered_table = lowered.map(|table| serde_json::to_vec(&table).unwrap_or_default().into());
         }
     }
 
     /// Adds the table to a message, with the secrets and configs that it names, still encrypted.
     fn add_table(&self, state: &State, news: &mut ProxyNews) {
-        // Older agents read only `table`. Newer agents prefer `full_table` if it is set.
-        if let Some(lowered) = &self.lowered_table {
-            news.table = lowered.clone();
-            news.full_table = self.table.clone();
-        } else {
-            news.table = self.table.clone();
-        }
+        news.table = self.table.clone();
         news.files.extend(self.routing.files.iter().filter_map(|(kind, name, version)| {
             Some(ProxyFile {
                 data: state.file_version(*kind, name, version)?.data.bytes().to_vec().into(),

@@ -1,4 +1,4 @@
-//! Tests of the status of a service. Without a `verdict`, a service is that of an older controller.
+//! Tests of the status of a service.
 
 use super::*;
 use wharf_proto::v1::{RestartPolicy, ServiceSpec, ServiceVerdict, UpdateConfig};
@@ -43,6 +43,12 @@ fn task(slot: u32, state: &str, since: u64) -> Task {
         since,
         ..Task::default()
     }
+}
+
+/// Adds the controller's verdict that these tasks are repeated failures of a slot.
+fn with_failures(service: Service, tasks: &[Task]) -> Service {
+    let repeated_failures = tasks.iter().map(|task| task.id.clone()).collect();
+    Service { verdict: Some(ServiceVerdict { repeated_failures, ..ServiceVerdict::default() }), ..service }
 }
 
 fn status(service: &Service, tasks: &[Task]) -> ServiceStatus {
@@ -91,15 +97,16 @@ fn a_job_is_done_when_its_tasks_are_complete() {
 
 #[test]
 fn repeated_failures_of_a_slot_are_final() {
-    let twice = [task(1, "failed", 11), task(1, "failed", 12), task(2, "failed", 11)];
-    assert_eq!(status(&service("", 1), &twice), ServiceStatus::Pending(String::new()));
-    let thrice = [&twice[..], &[task(1, "rejected", 13)]].concat();
-    let ServiceStatus::Failed(reason) = status(&service("", 1), &thrice) else {
+    let thrice = [task(1, "failed", 11), task(1, "failed", 12), task(1, "rejected", 13)];
+    let ServiceStatus::Failed(reason) = status(&with_failures(service("", 1), &thrice), &thrice) else {
         panic!("the slot failed three times")
     };
     assert_eq!(reason, "shop/web.1 rejected 3 times: reason 13");
     // During an update, the cluster decides whether the update has failed.
-    assert_eq!(status(&service("updating", 1), &thrice), ServiceStatus::Pending("updating".to_owned()));
+    assert_eq!(
+        status(&with_failures(service("updating", 1), &thrice), &thrice),
+        ServiceStatus::Pending("updating".to_owned())
+    );
 }
 
 #[test]
@@ -108,33 +115,7 @@ fn failures_count_during_updates_that_continue_on_failure() {
     let update = UpdateConfig { failure_action: "continue".to_owned(), ..Default::default() };
     service.spec = Some(ServiceSpec { update: Some(update), ..Default::default() });
     let tasks = [task(1, "failed", 11), task(1, "failed", 12), task(1, "failed", 13)];
-    assert!(matches!(status(&service, &tasks), ServiceStatus::Failed(_)));
-}
-
-#[test]
-fn earlier_failures_and_other_versions_do_not_count() {
-    // The first task failed before the change, and the last one has an older version. The other two are
-    // not enough.
-    let mut tasks =
-        [task(1, "failed", 7), task(1, "failed", 11), task(1, "failed", 12), task(1, "failed", 13)];
-    tasks[3].template = 1;
-    assert_eq!(status(&service("", 1), &tasks), ServiceStatus::Pending(String::new()));
-}
-
-#[test]
-fn the_restart_policy_limits_the_number_of_failures() {
-    let one = [task(1, "failed", 11)];
-    assert!(matches!(status(&with_restart(service("", 1), "none", None), &one), ServiceStatus::Failed(_)));
-    // Without restarts, a failure before the change counts as well, because no further attempt follows.
-    let never = with_restart(service("", 1), "none", None);
-    assert!(matches!(status(&never, &[task(1, "failed", 7)]), ServiceStatus::Failed(_)));
-    // One restart allows two attempts.
-    let once = with_restart(service("", 1), "any", Some(1));
-    assert!(matches!(status(&once, &one), ServiceStatus::Pending(_)));
-    assert!(matches!(
-        status(&once, &[task(1, "failed", 11), task(1, "failed", 12)]),
-        ServiceStatus::Failed(_)
-    ));
+    assert!(matches!(status(&with_failures(service, &tasks), &tasks), ServiceStatus::Failed(_)));
 }
 
 #[test]
@@ -158,9 +139,9 @@ fn a_service_without_a_matching_node_fails_at_once() {
 
 #[test]
 fn a_completed_task_without_restart_has_reached_its_state() {
-    let service = with_restart(service("", 2), "on-failure", None);
+    let service = Service { finished: 1, ..with_restart(service("", 2), "on-failure", None) };
     assert_eq!(status(&service, &[task(3, "complete", 11)]), ServiceStatus::Done);
-    assert_eq!(count_reached(&Service { finished: 1, ..service }), 3);
+    assert_eq!(count_reached(&service), 3);
 }
 
 #[test]
@@ -214,7 +195,7 @@ fn exhausted_attempts_and_global_services_without_nodes_fail_immediately() {
 fn a_permanent_task_that_exits_repeatedly_has_failed() {
     let ended = |since| Task { message: String::new(), ..task(1, "complete", since) };
     let tasks = [ended(11), ended(12), ended(13)];
-    let ServiceStatus::Failed(reason) = status(&service("", 2), &tasks) else {
+    let ServiceStatus::Failed(reason) = status(&with_failures(service("", 2), &tasks), &tasks) else {
         panic!("the task exits repeatedly")
     };
     assert_eq!(
@@ -224,7 +205,7 @@ fn a_permanent_task_that_exits_repeatedly_has_failed() {
 }
 
 #[test]
-fn the_verdict_of_the_controller_replaces_the_counting() {
+fn only_known_failures_since_the_change_end_the_wait() {
     let judge = |ids: &[&str]| {
         let repeated_failures = ids.iter().map(ToString::to_string).collect();
         Service {

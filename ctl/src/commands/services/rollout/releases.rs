@@ -1,7 +1,6 @@
 //! `wharf rollout history` for a stack: lists its releases. `undo` takes them back, and `returns` does so
 //! with the data.
 
-mod legacy;
 pub(crate) mod returns;
 pub(crate) mod undo;
 
@@ -17,7 +16,6 @@ use wharf_client::{
 };
 use wharf_cluster::diff::Disclosure;
 use wharf_proto::{
-    differences::disclose,
     display::{describe_kept, describe_origin, describe_outcome},
     v1::{GetRequest, Kind, Release, Stack},
 };
@@ -76,14 +74,10 @@ async fn require_releases(client: &Client, stack: &str, disclosure: Disclosure) 
         show_values: disclosure == Disclosure::All,
         ..list_request(Kind::Stack)
     };
-    let mut releases = client.list::<Stack>(&request).await?.pop().unwrap_or_default().releases;
-    // Older controllers send all values.
-    for change in releases.iter_mut().flat_map(|release| &mut release.services) {
-        disclose(&mut change.settings, &mut change.differences, disclosure);
-    }
+    let releases = client.list::<Stack>(&request).await?.pop().unwrap_or_default().releases;
     if releases.is_empty() {
         return Err(Failure::failed(format!(
-            "stack {stack} has no releases, which need a Compose file and upgraded controllers; name one of its \
+            "stack {stack} has no releases, which need a Compose file; name one of its \
              services instead: {stack}/SERVICE"
         )));
     }

@@ -1,6 +1,6 @@
 //! `wharf rollout undo`: shows the plan for the return of a stack or a service, and makes that change.
 
-use super::{legacy, require_releases};
+use super::require_releases;
 use crate::{
     client::{Client, request_id},
     failure::{Failure, Result},
@@ -178,10 +178,10 @@ pub(crate) async fn undo_service(
         accepts_loss,
         ..Default::default()
     };
-    match request_undo(client, stack, request).await? {
-        Some(_) if undo.is_rolled_back => {}
-        Some(release) => print_newly_kept(&undo, &release)?,
-        None => legacy::print_joint_rollbacks(client, &service).await?,
+    if let Some(release) = request_undo(client, stack, request).await?
+        && !undo.is_rolled_back
+    {
+        print_newly_kept(&undo, &release)?;
     }
     Ok((Scope::Services(vec![service]), before))
 }
@@ -233,16 +233,10 @@ pub(super) async fn plan_undo(
     disclosure: Disclosure,
 ) -> Result<UndoPlan> {
     let request = &PlanUndoRequest { show_values: disclosure == Disclosure::All, ..request };
-    let mut undo: UndoPlan =
-        client.call(|mut api| async move { api.plan_undo(request.clone()).await }).await?;
-    // Older controllers send all values.
-    if let Some(plan) = &mut undo.plan {
-        plan.disclose(disclosure);
-    }
-    Ok(undo)
+    client.call(|mut api| async move { api.plan_undo(request.clone()).await }).await
 }
 
-/// Sends an undo, and returns the release that it has made. Controllers below feature level 8 make none.
+/// Sends an undo, and returns the release that it has made, if any.
 pub(super) async fn request_undo(
     client: &Client,
     stack: &str,

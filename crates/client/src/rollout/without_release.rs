@@ -1,5 +1,5 @@
-//! Derives the outcome of a change from the rollouts of its services. Controllers below feature level 8 store
-//! no releases, so they give no verdict. The same holds for a rollout that began before that level.
+//! Derives the outcome of a change from the rollouts of its services, if no release gives a verdict. That is
+//! so for a rollout that began below feature level 8.
 
 use super::{
     StateBeforeChange,
@@ -51,7 +51,7 @@ fn should_await_rollout(service: &Service, rollout: &Rollout) -> bool {
 
 /// Returns whether updates of a service continue when tasks fail. The cluster never reports such updates as
 /// failed.
-pub(super) fn continues_on_failure(service: &Service) -> bool {
+fn continues_on_failure(service: &Service) -> bool {
     let update = service.spec.as_ref().and_then(|spec| spec.update.as_ref());
     update.is_some_and(|update| update.failure_action == FailureAction::Continue.keyword())
 }

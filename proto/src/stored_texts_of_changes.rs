@@ -1,4 +1,4 @@
-//! Reads the differences and notes of controllers below feature level 9, which send only their texts.
+//! Reads the differences and notes that were stored below feature level 9, which have only their texts.
 
 use wharf_cluster::diff::{Difference, DifferenceKind};
 
