@@ -8,6 +8,10 @@
 //! return a [`command`]. The [`handlers`] turn each committed command into [`event`]s, which change the
 //! state. The crate's README shows the layers of all modules, and says where each state machine is described.
 
+// This crate is pure; see clippy.toml.
+#![cfg_attr(not(test), deny(clippy::disallowed_macros, clippy::disallowed_methods, clippy::disallowed_types))]
+#![cfg_attr(not(test), deny(clippy::disallowed_fields))]
+
 pub mod access;
 pub mod audit;
 pub mod backup;

@@ -4,6 +4,9 @@
 //! The crate has no access to its surroundings: files are read through [`FileSource`], the environment is a
 //! map, and nothing depends on time.
 
+// This crate is pure; see clippy.toml.
+#![cfg_attr(not(test), deny(clippy::disallowed_macros, clippy::disallowed_methods, clippy::disallowed_types))]
+
 pub mod convert;
 mod diagnostic;
 mod encrypted;

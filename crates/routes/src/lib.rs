@@ -8,6 +8,9 @@
 //!
 //! Programs of different versions exchange tables and messages as JSON, so a new field needs a default.
 
+// This crate is pure; see clippy.toml.
+#![cfg_attr(not(test), deny(clippy::disallowed_macros, clippy::disallowed_methods, clippy::disallowed_types))]
+
 pub mod control;
 pub mod host;
 pub mod labels;

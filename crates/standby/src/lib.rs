@@ -8,6 +8,9 @@
 //! * `rounds`: decisions of both sides in a round
 //! * `pass`: chooses the next step that brings the disk in line with the record; `step`: these steps
 
+// This crate is pure; see clippy.toml.
+#![cfg_attr(not(test), deny(clippy::disallowed_macros, clippy::disallowed_methods, clippy::disallowed_types))]
+
 mod former;
 mod orders;
 mod pass;

@@ -3,6 +3,9 @@
 //! `text` and `CommandLine` show what users have written in terminals, advice and logs. `read_text`
 //! reads their text files.
 
+// This crate is pure; see clippy.toml.
+#![cfg_attr(not(test), deny(clippy::disallowed_macros, clippy::disallowed_methods, clippy::disallowed_types))]
+
 mod command_line;
 mod ignore_file;
 mod image_names;

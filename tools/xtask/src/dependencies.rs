@@ -51,6 +51,19 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("xtask", ""),
 ];
 
+/// Pure crates, each with all that it may use. Clippy checks their own code (`clippy.toml`), but does not see
+/// the clocks, randomness and I/O within a library.
+const PURE_CRATES: &[(&str, &str)] = &[
+    ("units", "encoding_rs jiff serde thiserror"),
+    ("standby", "anyhow serde wharf-cluster"),
+    ("routes", "anyhow ipnet regex-syntax serde wharf-units"),
+    ("cluster", "serde serde_json croner imbl jiff thiserror wharf-routes wharf-units"),
+    (
+        "compose",
+        "anyhow indexmap ipnet regex serde serde_json serde-saphyr granit-parser strsim thiserror wharf-cluster wharf-routes wharf-sops wharf-units",
+    ),
+];
+
 /// Crates of programs, which the tests of other crates must not use.
 const PROGRAMS: [&str; 4] = ["controller", "agent", "registry", "ctl"];
 
@@ -72,7 +85,14 @@ pub fn check(metadata: &Metadata) -> Vec<String> {
                 continue;
             }
         };
+        let pure = PURE_CRATES.iter().find(|(known, _)| *known == name);
         for dependency in &package.dependencies {
+            if let Some((_, libraries)) = pure
+                && dependency.kind == DependencyKind::Normal
+                && !libraries.split(' ').any(|library| library == dependency.name)
+            {
+                problems.push(format!("{name} is pure and must not depend on {}", dependency.name));
+            }
             let Some(target) = dependency.name.strip_prefix("wharf-") else { continue };
             let is_for_tests = dependency.kind == DependencyKind::Development && !PROGRAMS.contains(&target);
             if !allowed.contains(&target) && !is_for_tests {

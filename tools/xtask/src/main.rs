@@ -7,8 +7,6 @@ mod levels;
 mod licences;
 mod links;
 mod prose;
-mod purity;
-mod replay;
 mod sources;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -103,17 +101,15 @@ fn print_licences() -> Result<()> {
 }
 
 /// Checks the dependencies, the layers, the source files, the links and line widths of the documentation,
-/// that pure crates use no clock, randomness or I/O, that no fact is read from a sentence, and where
-/// feature levels are compared. Prints every problem before it fails.
+/// that no fact is read from a sentence, and where feature levels are compared. Prints every problem before it
+/// fails.
 fn tidy() -> Result<()> {
     let metadata = MetadataCommand::new().no_deps().exec().context("cannot read the workspace")?;
     let root = metadata.workspace_root.as_std_path();
     let mut problems = dependencies::check(&metadata);
-    problems.extend(purity::check(&metadata, root)?);
     problems.extend(sources::check(&metadata, root)?);
     problems.extend(layers::check(&metadata)?);
     problems.extend(facts::check(root)?);
-    problems.extend(replay::check(root)?);
     problems.extend(levels::check(root)?);
     problems.extend(links::check(root)?);
     problems.extend(prose::check(root)?);

@@ -116,14 +116,6 @@ pub fn find_files(directory: &Path, extension: &str) -> Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// Returns the code of a file up to its unit tests, without comments, to search it for names. The line
-/// numbers stay the same. A string that contains `//`, such as a URL, is cut there.
-pub fn read_code(file: &Path) -> Result<String> {
-    let text = read(file)?;
-    let code = text.split(UNIT_TESTS).next().unwrap_or_default();
-    Ok(code.lines().map(|line| line.split("//").next().unwrap_or_default()).collect::<Vec<_>>().join("\n"))
-}
-
 /// Returns the text of a file.
 pub fn read(file: &Path) -> Result<String> {
     fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))

@@ -5,6 +5,8 @@
 //! a new image, and can update several services of a stack. These services record the same change number. If
 //! a second change comes before the first has completed, the [`Baseline`] stays, and both numbers are kept.
 
+#![expect(clippy::disallowed_fields, reason = "defines the fields")]
+
 use super::{Baseline, Release};
 use crate::ids::Timestamp;
 use serde::{Deserialize, Serialize};

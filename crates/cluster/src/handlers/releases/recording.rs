@@ -143,6 +143,7 @@ pub(crate) fn record_existing_stacks(state: &State) -> Vec<Event> {
             let mut before = ServiceSpec { template: (*template.spec).clone(), ..(*service.spec).clone() };
             before.allowed_sources.clone_from(service.find_allowed_sources(rollout.from));
             credit_template(&mut before, template);
+            #[allow(clippy::disallowed_fields, reason = "migrates the old records to releases")]
             let change = ServiceChange {
                 before: Some(Arc::new(before)),
                 had_completed: matches!(service.change.baseline, Baseline::Completed(_)),

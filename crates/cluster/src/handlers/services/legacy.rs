@@ -5,6 +5,8 @@
 //! companions) return too, and services that the change has created are removed.
 //! `state/legacy/joint_rollback.rs` decides which services these are. A restored job does not run again.
 
+#![allow(clippy::disallowed_fields, reason = "replays old log entries")]
+
 use super::{choose_template_version, derive_rollout_state, find_service, update_stack_versions};
 use crate::{
     access::{Action, Refusal, User, is_route_label, limit_routes},

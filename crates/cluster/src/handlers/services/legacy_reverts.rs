@@ -1,6 +1,8 @@
 //! Rule of feature levels 7 and 8 for an applied spec that reverts an update. Old logs are replayed with it,
 //! so it must not change.
 
+#![allow(clippy::disallowed_fields, reason = "replays old log entries")]
+
 use crate::{
     event::Event,
     model::{Baseline, Service},

@@ -5,6 +5,8 @@
 //! `Baseline`. An update is *open* until it has completed or is rolled back. A *one-shot* runs to completion
 //! once for each version, such as a migration. A job that *has runs* is started by a schedule or on request.
 
+#![allow(clippy::disallowed_fields, reason = "replays old log entries")]
+
 use crate::{
     event::{Event, NewRollout},
     ids::ServiceId,

@@ -16,6 +16,8 @@
 //!
 //! `handlers/services/legacy.rs` turns the result into events.
 
+#![allow(clippy::disallowed_fields, reason = "replays old log entries")]
+
 use super::change_records::{find_baseline, is_waiting};
 use crate::{
     ids::ServiceId,
