@@ -1,5 +1,5 @@
-//! Finds the routes that work now, and that an edit of labels would close. A route with a faulty label answers
-//! with 503, and no rollback follows, because its tasks are healthy.
+//! Finds the routes that work now, and that an edit of labels would close. A route with a faulty label
+//! answers with 503, and no rollback follows, because its tasks are healthy.
 
 use super::{Routing, builder::is_broken, read_declarations, runs_proxy};
 use crate::{
@@ -22,8 +22,9 @@ pub struct ClosedRoute {
     pub reason: String,
 }
 
-/// Returns the routes that Wharf's proxies serve, and that answer with 503 after `command`. Only the change of a
-/// whole stack counts: Docker's clients update one service after the other, which may close a route in between.
+/// Returns the routes that Wharf's proxies serve, and that answer with 503 after `command`. Only the change
+/// of a whole stack counts: Docker's clients update one service after the other, which may close a route in
+/// between.
 #[must_use]
 pub fn list_closed_routes(state: &State, command: &Command) -> Vec<ClosedRoute> {
     let Command::ApplyStack { spec, .. } = command else { return Vec::new() };
