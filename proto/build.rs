@@ -65,6 +65,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         )
         .field_attribute(".wharf.v1.StackSpec.skips_point", "#[serde(skip)]")
         .field_attribute(".wharf.v1.StackSpec.tells_pins", "#[serde(skip)]")
+        .field_attribute(".wharf.v1.ServiceSpec.restart_origin", "#[serde(skip)]")
         .field_attribute(".wharf.v1.TaskTemplate.recreated", "#[serde(skip)]")
         // Versions before 3.15, as in Ubuntu 22.04, need this for optional fields.
         .protoc_arg("--experimental_allow_proto3_optional")

@@ -38,12 +38,10 @@ impl SpecAmendments {
                 container.image.clone_from(image);
             }
         }
-        let always = self.always_restarting_services.iter().map(|name| (name, RestartCondition::Any));
-        let completing = self.completing_services.iter().map(|name| (name, RestartCondition::OnFailure));
-        for (name, condition) in always.chain(completing) {
+        for name in &self.always_restarting_services {
             let template = spec.services.get_mut(name).and_then(|service| service.template.as_mut());
             if let Some(restart) = template.and_then(|template| template.restart.as_mut()) {
-                condition.keyword().clone_into(&mut restart.condition);
+                RestartCondition::Any.keyword().clone_into(&mut restart.condition);
             }
         }
     }

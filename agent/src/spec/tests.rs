@@ -28,6 +28,7 @@ fn task(spec: ContainerSpec) -> TaskAssignment {
         drain: std::time::Duration::ZERO,
         survives_unhealthy_start: false,
         restart: None,
+        runs_once: false,
         keeps_files: false,
         has_adopted_files: false,
         ends_by_restart: false,

@@ -121,6 +121,8 @@ pub struct TaskAssignment {
     /// Policy by which this node restarts the task's program while no controller answers. `None` if it must
     /// not.
     pub restart: Option<RestartPolicy>,
+    /// Set if `restart` does not hold after the program has ended by itself, unless it is the image's server.
+    pub runs_once: bool,
     /// Set if the root filesystem stays when the task ends, for its restart. May change when it has to stop.
     pub keeps_files: bool,
     /// Set if the root filesystem has data of an adopted container. Applies from its next preparation.
@@ -309,6 +311,7 @@ impl TryFrom<v1::AssignedTask> for TaskAssignment {
             survives_unhealthy_start: message.survives_unhealthy_start,
             // An agent that does not know the policy leaves the restart to the controllers.
             restart: message.restart.and_then(|policy| policy.try_into().ok()),
+            runs_once: message.runs_once,
             keeps_files: message.keeps_files,
             has_adopted_files: message.has_adopted_files,
             ends_by_restart: message.ends_by_restart,

@@ -82,6 +82,12 @@ impl Runner {
         {
             return None;
         }
+        let is_server = status.exposed_port.is_some()
+            && task.container.as_ref().is_ok_and(|container| container.runs_command_of_image());
+        let was_stopped = status.unhealthy || status.node_trouble || status.hindrances.ended_with_machine;
+        if task.runs_once && self.exit.is_some() && !is_server && !was_stopped {
+            return None;
+        }
         let run_time = match &self.exit {
             Some(exit) => exit.finished_at.duration_since(exit.started_at).unwrap_or_default(),
             None => std::time::Duration::ZERO,

@@ -111,8 +111,6 @@ pub async fn plan_stack(
     }
     project.add_to_plan(state, &mut plan);
     plan.notes.extend(notes);
-    if let Some(intent) = &request.intent {
-        plan.notes.extend(notes::describe_default_restarts(state, &spec, intent, &amendments));
     }
     plan.amendments = request.intent.is_some().then_some(amendments);
     plan.disclose(disclosure);

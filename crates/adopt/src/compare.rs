@@ -155,9 +155,8 @@ fn remove_image_volumes(
 }
 
 /// Returns whether the files give a service no restart policy, which means `no` to Docker.
-pub(crate) fn has_default_restart(own: &OwnFiles, name: &str) -> bool {
-    own.loaded.completing_services.iter().any(|other| other == name)
-        || own.loaded.project.services.get(name).is_none_or(|service| service.deploy.restart_policy.is_none())
+fn has_default_restart(own: &OwnFiles, name: &str) -> bool {
+    own.loaded.project.services.get(name).is_none_or(|service| service.deploy.restart_policy.is_none())
 }
 
 /// Returns whether a service uses something of its machine. `relative` has the sources that need no

@@ -86,14 +86,6 @@ fn choose_files(draft: &mut Draft<'_>, own: Result<&OwnFiles, &String>, running:
             draft
                 .note(format!("its files do not name the project: add `name: {name}` before you apply them"));
         }
-        let mut names = Vec::from_iter(own.loaded.project.services.keys().map(String::as_str));
-        names.retain(|name| compare::has_default_restart(own, name));
-        if !names.is_empty() {
-            draft.note(format!(
-                "{} will restart after a failure, for lack of a restart policy",
-                names.join(", ")
-            ));
-        }
         draft.stack.services.retain(|name| own.loaded.project.services.contains_key(name));
         // The written project has the paths as Docker mounts them.
         for held in privileges::list(&own.loaded.project) {

@@ -86,7 +86,7 @@ impl Stack {
     /// # Errors
     /// If the cluster would reject the stack, or a file cannot be read.
     pub(crate) fn convert(loaded: Loaded, read_file: convert::ReadFile<'_>) -> Result<Self> {
-        let Loaded { project, completing_services, has_swarm_keys, orphans, mut warnings, .. } = loaded;
+        let Loaded { project, has_swarm_keys, orphans, mut warnings, .. } = loaded;
         warnings.extend(convert::find_unknown_placeholders(&project));
         crate::decryption::reject_ciphertext(&project)?;
         let invalid = |message| Error::new(ErrorKind::Invalid, message);
@@ -98,15 +98,11 @@ impl Stack {
         // The controller validates the spec with this conversion, so an invalid spec fails before it is sent.
         wharf_cluster::model::StackSpec::try_from(spec.clone())
             .map_err(|error| invalid(format!("{error}; nothing was changed")))?;
-        let restarting = project.services.values().filter(|service| service.deploy.restart_policy.is_none());
-        let restarting_services = restarting.map(|service| service.name.clone()).collect();
-        let intent = PlanIntent {
-            completing_services,
-            restarting_services,
-            has_swarm_keys,
-            outside_services,
-            ..PlanIntent::default()
-        };
+        let without_policy =
+            project.services.values().filter(|service| service.deploy.restart_policy.is_none());
+        let completing_services = without_policy.map(|service| service.name.clone()).collect();
+        let intent =
+            PlanIntent { completing_services, has_swarm_keys, outside_services, ..PlanIntent::default() };
         Ok(Stack { spec, project, intent, orphans, warnings })
     }
 }

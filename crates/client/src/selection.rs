@@ -52,7 +52,6 @@ impl Stack {
         }
         self.project.services.retain(|name, _| !names.contains(name));
         self.intent.completing_services.retain(|name| !names.contains(name));
-        self.intent.restarting_services.retain(|name| !names.contains(name));
         self.intent.outside_services.retain(|name| !names.contains(name));
     }
 }

@@ -30,6 +30,7 @@ mod container;
 mod controller;
 mod csi;
 mod data;
+mod default_restart;
 mod delegate;
 mod deleted_volume;
 mod dependency;
@@ -119,6 +120,7 @@ pub use csi::{
     CsiPlugin, CsiRefusal, CsiRole, CsiScope, CsiSharing, CsiSpec, CsiVolume, Topology,
 };
 pub use data::{DataFinding, DataId, DataMount, DataObservation, DataRecord, DataWriter, MAX_DATA_WRITERS};
+pub use default_restart::RestartOrigin;
 pub use delegate::Delegate;
 pub use deleted_volume::{
     Custody, DELETED_VOLUME_TIME, DeletedVolume, DeletedVolumeReport, DeletionNews, DeletionOrder,

@@ -16,6 +16,7 @@
 //! * `slot_claims`, `replaced_writers`: tasks of a slot, or with the same data, that must not run at the same
 //!   time
 //! * `own_files`: tasks that continue with the root filesystem of an earlier task
+//! * `default_restart`: services without a restart policy that run once
 //! * `stops`: services that must have no tasks for now
 //! * [`dependency`]: unmet conditions of `depends_on`
 
@@ -32,6 +33,7 @@ pub(crate) mod cluster_repository;
 mod console_sessions;
 pub(crate) mod csi;
 mod data;
+mod default_restart;
 pub mod dependency;
 mod dependents;
 mod device_needs;

@@ -107,14 +107,10 @@ fn convert_service(project: &compose::Project, service: &compose::Service) -> Re
     let update = |config: &Option<compose::UpdateConfig>| {
         config.as_ref().map(convert_update_config).unwrap_or_default()
     };
-    let restart = match &deploy.restart_policy {
-        Some(policy) => convert_restart_policy(policy),
-        // Jobs, and services whose end others wait for, are complete when they exit successfully.
-        None if mode.is_job() || dependencies::is_completion_awaited(project, &service.name) => {
-            cluster::RestartPolicy { condition: cluster::RestartCondition::OnFailure, ..Default::default() }
-        }
-        None => cluster::RestartPolicy::default(),
-    };
+    let restart = deploy
+        .restart_policy
+        .as_ref()
+        .map_or_else(cluster::RestartPolicy::without_key, convert_restart_policy);
     let mut container = convert_container(project, service)?;
     let mut labels = convert_labels(service);
     encrypted::add_secret(project, &service.name, &mut container)?;
@@ -124,7 +120,7 @@ fn convert_service(project: &compose::Project, service: &compose::Service) -> Re
         labels.entry(NAMESPACE_LABEL.to_owned()).or_insert_with(|| project.name.clone());
     }
     let of_label = cluster::AllowedSources::from_labels(&labels, &container.labels)?;
-    Ok(cluster::ServiceSpec {
+    let mut spec = cluster::ServiceSpec {
         mode,
         scale: deploy.scale.map(Box::new),
         labels,
@@ -157,6 +153,7 @@ fn convert_service(project: &compose::Project, service: &compose::Service) -> Re
         },
         canary: deploy.canary,
         local_traffic: service.local_traffic,
+        restart_origin: cluster::RestartOrigin::Default,
         allowed_sources: of_label.unwrap_or_else(|| service.allowed_sources.clone()),
         image_policy: service.image_policy.clone().map(Box::new),
         endpoint_mode: deploy.endpoint_mode,
@@ -171,7 +168,11 @@ fn convert_service(project: &compose::Project, service: &compose::Service) -> Re
         parameters: deploy.parameters.iter().cloned().collect(),
         // The cluster sets the author, if a non-admin user applies the stack.
         author: cluster::Author::default(),
-    })
+    };
+    if settles_restart(project, service, &spec) {
+        spec.restart_origin = cluster::RestartOrigin::File;
+    }
+    Ok(spec)
 }
 
 /// Returns the labels of a service. The cluster does not store `expose`. So if the service has routes, its
@@ -303,6 +304,20 @@ fn convert_health_check(check: &compose::Healthcheck) -> cluster::HealthCheck {
         start_period: millis_or(check.start_period, Millis::ZERO),
         start_interval: millis_or(check.start_interval, DEFAULT_START_INTERVAL),
     }
+}
+
+/// Returns whether the file settles the restart policy of a service. Jobs, and services whose end others
+/// await, are tried until they succeed. So is a server that only `expose` shows, which the cluster does not
+/// store. `spec` has the origin `Default`.
+fn settles_restart(
+    project: &compose::Project,
+    service: &compose::Service,
+    spec: &cluster::ServiceSpec,
+) -> bool {
+    service.deploy.restart_policy.is_some()
+        || spec.mode.is_job()
+        || dependencies::is_completion_awaited(project, &service.name)
+        || (!service.expose.is_empty() && !spec.always_restarts())
 }
 
 fn convert_restart_policy(policy: &compose::RestartPolicy) -> cluster::RestartPolicy {

@@ -95,9 +95,6 @@ impl LoadInput {
 pub struct Loaded {
     /// The project.
     pub project: Project,
-    /// Names of the services that are done when their program ends with code 0, because they have
-    /// neither a restart policy nor Swarm's keys in `deploy`.
-    pub completing_services: Vec<String>,
     /// True if any service, also one of an inactive profile, has Swarm's keys in `deploy`.
     pub has_swarm_keys: bool,
     /// Names of the services that `project` lacks, because none of their profiles is active.
@@ -142,12 +139,9 @@ fn load_in(mut session: Session<'_>, input: &LoadInput) -> Result<Loaded, Diagno
     let variables = std::mem::take(&mut session.report.variable_uses).finish();
     let diagnostics = session.report.finish();
     match project {
-        Some(ParsedProject { project, completing_services, has_swarm_keys, inactive_services, profiles })
-            if !failed =>
-        {
+        Some(ParsedProject { project, has_swarm_keys, inactive_services, profiles }) if !failed => {
             Ok(Loaded {
                 project,
-                completing_services,
                 has_swarm_keys,
                 inactive_services,
                 profiles,

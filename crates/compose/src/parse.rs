@@ -6,7 +6,6 @@ mod backup;
 pub(crate) mod build;
 mod canary;
 pub(crate) mod command;
-mod completion;
 mod container_names;
 mod csi;
 mod dependencies;
@@ -36,6 +35,7 @@ mod schedule;
 mod service;
 mod standby;
 mod stored_files;
+mod swarm_keys;
 mod volumes;
 mod volumes_from;
 
@@ -66,8 +66,6 @@ pub(crate) use profiles::find_active_profiles;
 /// Result of [`parse_project`].
 pub(crate) struct ParsedProject {
     pub(crate) project: Project,
-    /// See [`Loaded::completing_services`](crate::Loaded::completing_services).
-    pub(crate) completing_services: Vec<String>,
     /// See [`Loaded::has_swarm_keys`](crate::Loaded::has_swarm_keys).
     pub(crate) has_swarm_keys: bool,
     /// See [`Loaded::inactive_services`](crate::Loaded::inactive_services).
@@ -127,8 +125,7 @@ pub(crate) fn parse_project(
     // These steps look at several services at once, so they run when all services are parsed.
     container_names::add_aliases(&mut services, &definitions, &mut session.report);
     links::add_aliases(&mut services, &definitions, &mut session.report, &session.budget);
-    let completing_services = completion::add_restart_policies(&mut services, &definitions);
-    let has_swarm_keys = definitions.iter().any(|(_, definition)| completion::is_for_swarm(definition));
+    let has_swarm_keys = definitions.iter().any(|(_, definition)| swarm_keys::is_for_swarm(definition));
     volumes_from::add_mounts(
         &mut services,
         &mut declared.volumes,
@@ -157,7 +154,7 @@ pub(crate) fn parse_project(
     let inactive_services = disabled_services.into_iter().map(str::to_owned).collect();
     let profiles =
         definitions.iter().map(|(key, field)| ((*key).to_owned(), profiles::list_profiles(field))).collect();
-    ParsedProject { project, completing_services, has_swarm_keys, inactive_services, profiles }
+    ParsedProject { project, has_swarm_keys, inactive_services, profiles }
 }
 
 /// Removes services with a `provider`, and returns their names. Docker Compose starts no container for such a

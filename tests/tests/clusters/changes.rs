@@ -23,6 +23,7 @@ services:
     command: [sh, -c, "grep broken /etc/version && exit 1; echo $$(cat /etc/version)$$BAD >> /data/runs"]
   web:
     <<: *app
+    restart: always
     command: [sh, -c, "test $$BAD && exit 3; exec sleep 1000"]
     depends_on: {{migrate: {{condition: service_completed_successfully}}}}
     x-wharf-update: {{interval: 1s}}

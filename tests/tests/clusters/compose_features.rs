@@ -177,10 +177,7 @@ services:
         ),
     );
     let plan = cluster.run_ok(&["apply", "--yes", "--detach", "-f", &file]);
-    assert!(
-        plan.contains("its creator's rights") && plan.contains("not started again if its program ends"),
-        "{plan}"
-    );
+    assert!(plan.contains("its creator's rights"), "{plan}");
     wait_until(
         "seed is done, and web runs",
         60,

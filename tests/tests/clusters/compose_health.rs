@@ -77,26 +77,39 @@ fn check_unhealthy_start(cluster: &mut Cluster, image: &str) {
     cluster.run_line("rm stack slow --yes");
 }
 
+/// Each service writes a row and ends. Only the servers do that again.
 fn check_restart_policies(cluster: &Cluster, image: &str) {
-    let write = |restart: &str| {
-        let yaml = format!(
-            "name: seeded\nservices:\n  seed: {{image: '{image}', command: ['true']{restart}}}\n  \
-             web: {{image: '{image}', command: [sleep, 1h], init: true, deploy: {{replicas: 0}}}}\n"
-        );
-        cluster.write_file("seeded.yaml", &yaml)
+    let service = |name: &str, code: u8, keys: &str| {
+        let command = format!("[sh, -c, 'echo row >>/data/{name}; exit {code}']");
+        format!(
+            "  {name}: {{image: '{image}', command: {command}, volumes: ['rows:/data'], {keys}}}
+"
+        )
     };
-    let read_condition = |service: &str| {
-        cluster.read_json(&["get", "service", service])[0]["spec"]["template"]["restart"]["condition"].clone()
-    };
-    cluster.run_ok(&["apply", "--yes", "-f", &write("")]);
-    assert_eq!([read_condition("seeded/seed"), read_condition("seeded/web")], ["on-failure", "any"]);
-
-    // The stack is now as an older client would have created it from the first file. As an update, the
-    // loop of `seed` would be rolled back.
-    cluster.run_line("rm stack seeded --yes");
-    cluster.run_ok(&["apply", "--yes", "--detach", "-f", &write(", restart: always")]);
-    let expected = ["Nothing changes", "Warning on seeded/seed:", "on-failure"];
-    cluster.wait_for_output(&format!("plan -f {}", write("")), &expected);
+    let one_node = "deploy: {replicas: 1, placement: {constraints: [node.hostname == a1]}}";
+    let services = [
+        service("failed", 1, one_node),
+        service("done", 0, one_node),
+        service("server", 0, &format!("ports: ['18470:80'], {one_node}")),
+        format!("  db: {{image: '{image}', command: [sleep, 1h], init: true, volumes: ['rows:/data'], {one_node}}}
+"),
+    ];
+    let yaml = format!(
+        "name: seeded
+volumes: {{rows: }}
+services:
+{}",
+        services.concat()
+    );
+    cluster.run_ok(&["apply", "--yes", "--detach", "-f", &cluster.write_file("seeded.yaml", &yaml)]);
+    cluster.wait_for_output("exec seeded/db -- wc -l /data/server", &["3 /data/server"]);
+    assert_eq!(
+        cluster.run_line("exec seeded/db -- cat /data/failed /data/done"),
+        "row
+row
+"
+    );
+    cluster.wait_for_exit("status seeded", 1, &["seeded/failed has failed", "wharf restart seeded/failed"]);
     cluster.run_line("rm stack seeded --yes");
 }
 

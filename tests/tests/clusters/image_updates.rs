@@ -14,6 +14,7 @@ fn create_stack(cluster: &Cluster) -> String {
 x-program: &program
   command: [sh, -c, "grep -q bad /etc/version && exit 3; exec sleep 1000"]
   stop_signal: SIGKILL
+  restart: always
 services:
   web:
     <<: *program

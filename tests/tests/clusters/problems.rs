@@ -71,15 +71,18 @@ services:
       traefik.http.routers.locked.middlewares: missing
   paused:
     <<: *base
+    restart: always
     command: [sh, -c, 'test -z "$$BAD" && sleep 1000000']
     deploy: { <<: *deploy, update_config: { failure_action: pause } }
   undone:
     <<: *base
+    restart: always
     command: [sh, -c, 'test -z "$$BAD" && sleep 1000000; echo bad version; exit 1']
     volumes: [lost:/data]
     deploy: { <<: *deploy, update_config: { failure_action: rollback } }
   follower:
     <<: *base
+    restart: always
     command: [sh, -c, "grep -q 1.0 /etc/version && sleep 1000000"]
     x-wharf-update: { follow: "^1", interval: 5s }
 volumes:

@@ -44,22 +44,6 @@ fn assert_contains(printed: &str, expected: &str) {
     assert!(printed.contains(expected), "{expected} is missing in {printed}");
 }
 
-/// Checks "The default restart policy" in docs/compose.md.
-fn check_default_restart_policy(reader: &Reader) {
-    let apply = |deploy: &str| {
-        let service = "image: 'web:1', command: [sleep, '1000'], init: true";
-        let file = format!("services: {{seed: {{{service}}}, app: {{{service}, deploy: {{{deploy}}}}}}}");
-        fs::write(reader.directory.join("policy.yaml"), file).unwrap();
-        reader.run("wharf apply --yes --detach -p policy -f policy.yaml")
-    };
-    let priority = "placement: {x-wharf-priority: 1}";
-    assert_contains(&apply(priority), "it is not started again");
-    let printed = apply(&format!("{priority}, replicas: 1"));
-    assert_contains(&printed, "it keeps its present restart policy");
-    assert_contains(&printed, "Nothing changes");
-    reader.run("wharf rm policy");
-}
-
 /// Starts `sshd` with a user `saver`. This machine's own users and its directory `/run` stay as they are.
 const START_SFTP: &str = r#"
 ssh-keygen -q -t ed25519 -N '' -f host_key
@@ -287,7 +271,6 @@ fn the_steps_from_a_first_service_to_updates_work() {
     let tasks = cluster.wait_for_running("site/web", 3, 60);
     assert!(tasks.iter().all(|task| task.image.contains("nginx:1.27-alpine")), "{tasks:#?}");
 
-    check_default_restart_policy(&reader);
     reader.follow("When a task does not run");
     reader.follow("Remove stacks");
     for kind in ["stacks", "volumes"] {

@@ -26,7 +26,7 @@ use wharf_cluster::{
     ids::{ServiceId, TaskId, Timestamp},
     image_updates::{Assessment, assess},
     list_skipped_slots,
-    model::{self, MASK, Mode, NodeState, RestartCondition, Slot, TaskState},
+    model::{self, MASK, Mode, NodeState, Slot, TaskState},
     orchestrator::{find_monitored_task, find_unreplaced_tasks, list_repeated_failures},
     scheduler::{NoEligibleNode, explain_no_eligible_node},
     state::State,
@@ -249,7 +249,7 @@ pub(crate) fn count_tasks(state: &State, service: &model::Service) -> TaskCounts
     }
     let to_u32 = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
     // With this restart policy, a completed task is always replaced, so no slot is ever finished.
-    let always_restarts = service.spec.template.restart.condition == RestartCondition::Any;
+    let always_restarts = service.spec.always_restarts();
     if service.spec.mode.is_job() {
         counts.completed = to_u32(completed_slots.len());
         counts.finished = counts.completed;

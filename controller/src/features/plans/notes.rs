@@ -12,7 +12,7 @@ use wharf_cluster::{
     exposure::{describe_together, list_opened_ports, suggest_allow_label, warn_of_allowed_containers},
     ids::Timestamp,
     intent::{SOCKET_WARNING, has_unlimited_socket},
-    model::{PortMode, RestartCondition, ServiceName, ServiceSpec, StackSpec, TaskState},
+    model::{PortMode, ServiceName, ServiceSpec, StackSpec},
     preview::{PreemptedTask, describe_taken_ports},
     releases::list_rolled_back_builds,
     state::State,
@@ -20,7 +20,7 @@ use wharf_cluster::{
 };
 use wharf_proto::{
     remarks::NoteKind,
-    v1::{PlanIntent, PlannedChange, PlannedNote, SpecAmendments},
+    v1::{PlannedChange, PlannedNote},
 };
 
 /// Number of the next runs with which users see how a schedule is read.
@@ -110,44 +110,6 @@ pub(super) fn describe_lost_privileges(state: &State, rights: &Rights, spec: &St
                 &service.name,
                 wharf_units::text::escape_value(&text),
             ));
-        }
-    }
-    notes
-}
-
-/// Returns notes about the services for which the Compose files name no restart policy: the new ones that are
-/// done after exit code 0, and all that keep another policy than a new service would get.
-pub(super) fn describe_default_restarts(
-    state: &State,
-    spec: &StackSpec,
-    intent: &PlanIntent,
-    kept: &SpecAmendments,
-) -> Vec<PlannedNote> {
-    let mut notes = Vec::new();
-    for name in intent.completing_services.iter().chain(&kept.completing_services) {
-        let Some(wanted) = spec.services.get(name) else { continue };
-        let is_kept = kept.completing_services.contains(name);
-        let name = ServiceName::new(&spec.name, name);
-        let known = state.service_named(&name);
-        let condition = wanted.template.restart.condition;
-        if condition == RestartCondition::Any {
-            let text = "it is started again each time its program ends with code 0, because it keeps its present \
-                        restart policy; for a set-up container, set restart: on-failure, and for a server, restart: always";
-            // Docker Compose would not start it again.
-            let mut tasks = known.into_iter().flat_map(|service| state.tasks_of(service.id));
-            notes.push(if tasks.any(|task| task.status.state == TaskState::Complete) {
-                PlannedNote::warning(NoteKind::Restart, &name, text)
-            } else {
-                PlannedNote::note(NoteKind::Restart, &name, text)
-            });
-        } else if is_kept {
-            let text = "it is not started again if its program ends with code 0, because it keeps its present \
-                        restart policy; for a set-up container, set restart: on-failure, and for a server, restart: always";
-            notes.push(PlannedNote::note(NoteKind::Restart, &name, text));
-        } else if known.is_none_or(|service| service.spec.template.restart.condition != condition) {
-            let text = "it is not started again if its program ends with code 0, only after a failure; for a \
-                        server, set restart: always";
-            notes.push(PlannedNote::note(NoteKind::Restart, &name, text));
         }
     }
     notes

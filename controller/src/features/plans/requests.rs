@@ -154,6 +154,7 @@ impl SpecRequest {
         let followed_images = if has_full_spec { keep_followed_images(state, &mut spec) } else { Vec::new() };
         keep_base_images(state, &mut spec);
         state.keep_step_images(&mut spec);
+        state.keep_restart_origins(&mut spec);
         record_backup_authors(state, requester.rights, &mut spec);
         requester.vault.encode_stack_contents(state, &mut spec)?;
         project.set_version(&mut spec);

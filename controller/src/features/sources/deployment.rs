@@ -47,7 +47,9 @@ use wharf_cluster::{
     diff::Disclosure,
     keywords::Keyword,
     level::Level,
-    model::{Commit, Deployment, DeploymentState, PullPolicy, ServiceName, Source, SourceStack},
+    model::{
+        Commit, Deployment, DeploymentState, PullPolicy, RestartOrigin, ServiceName, Source, SourceStack,
+    },
     sources::{DeploymentMessage, plan_skip, separate_networks},
     state::State,
 };
@@ -307,7 +309,14 @@ impl Attempt<'_> {
                 .retain(|name| state.service_named(&ServiceName::new(self.name, name)).is_some());
         }
         // Stored fingerprints lack this label. A new `container_name` still counts, as an alias in networks.
-        for service in compared_spec.services.values_mut() {
+        for (name, service) in &mut compared_spec.services {
+            // A commit that names the stored policy changes only its origin, if the service has one.
+            let present = state.service_named(&ServiceName::new(self.name, name));
+            if service.restart_origin != RestartOrigin::Default.keyword()
+                || present.is_some_and(|present| present.spec.restart_origin == RestartOrigin::Unknown)
+            {
+                service.restart_origin.clear();
+            }
             service.labels.remove(wharf_cluster::model::CONTAINER_NAME_LABEL);
             // They lack these hints too, which change nothing by themselves.
             service.rolls_back_by_default = false;

@@ -136,6 +136,7 @@ const CUSTOM_FORMATS: &[&str] = &[
     "/scale",
     "/depends_on",
     "/allowed_sources",
+    "/restart_origin",
     "/template/restarted",
     "/template/placement/constraints",
     "/template/placement/preferences",
@@ -154,6 +155,9 @@ pub(crate) fn collect_settings(stack: &str, spec: &ServiceSpec, notation: Notati
     add_serialized_settings(spec, notation, &mut settings);
     add_lists(stack, spec, notation, &mut settings);
     add_texts(spec, &mut settings);
+    if spec.has_default_restart(&spec.template) {
+        settings.insert("deploy.restart_policy.condition".to_owned(), Setting::Text("default".to_owned()));
+    }
     add_files(stack, spec, &mut settings);
     settings
 }

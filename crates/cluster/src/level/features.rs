@@ -500,6 +500,8 @@ impl Level {
     pub const STACK_RESTARTS: Level = Level::TENTH;
     /// An apply can ask for new containers without the files of the present ones.
     pub const RECREATIONS: Level = Level::TENTH;
+    /// A service without a restart policy in its file runs once, unless it is a server.
+    pub const DEFAULT_RESTARTS: Level = Level::TENTH;
     /// A restart or a run that a user asks for takes the new contents of replaced secrets and configs.
     pub const REPLACED_FILES: Level = Level::TENTH;
 }

@@ -6,7 +6,7 @@ use super::{
     DeploymentState, DesiredState, Distance, EndpointMode, ExecutionState, FailureAction, FileKind,
     HolderRole, IpcMode, JoinRole, LogDriver, MessageKind, NetworkDriver, NetworkMode, NodeState, Order,
     Overlap, PeerPath, PluginScope, PortMode, Propagation, Protocol, PullPolicy, RebalanceGoal,
-    RestartCondition, RolloutState, Strategy, Submounts, TaskState, TroubleCause,
+    RestartCondition, RestartOrigin, RolloutState, Strategy, Submounts, TaskState, TroubleCause,
 };
 use std::fmt;
 
@@ -143,6 +143,10 @@ keywords!(
 keywords!(
     RestartCondition, Some(RestartCondition::Any),
     RestartCondition::None => "none", RestartCondition::OnFailure => "on-failure", RestartCondition::Any => "any",
+);
+keywords!(
+    RestartOrigin, Some(RestartOrigin::Unknown),
+    RestartOrigin::Unknown => "", RestartOrigin::File => "file", RestartOrigin::Default => "default",
 );
 keywords!(
     Condition, Some(Condition::Started),

@@ -247,6 +247,7 @@ impl ServiceSpec {
             scale,
             local_traffic,
             allowed_sources,
+            restart_origin,
             run,
             depends_on,
             docker_settings,
@@ -256,6 +257,9 @@ impl ServiceSpec {
             image_policy,
             author,
         } = self;
+        if !is_default(restart_origin) {
+            return Level::DEFAULT_RESTARTS.max(template.container.level());
+        }
         if template.recreated > 0 {
             return Level::RECREATIONS.max(template.container.level());
         }
@@ -325,6 +329,9 @@ impl ServiceSpec {
             && let Some(lifecycle) = &mut self.template.container.lifecycle
         {
             lifecycle.image_name.clear();
+        }
+        if level < Level::DEFAULT_RESTARTS {
+            self.restart_origin = super::RestartOrigin::Unknown;
         }
         if level < Level::PINNED_IMAGES {
             self.rollback_hints.is_pinned = false;

@@ -101,6 +101,9 @@ pub struct ServiceSpec {
     /// replaces no task and a rollback does not remove them. (Since feature level 7.)
     #[serde(skip_serializing_if = "is_default")]
     pub allowed_sources: AllowedSources,
+    /// Origin of the template's restart policy. (Since feature level 10.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub restart_origin: super::RestartOrigin,
     /// Set if the service is a run.
     #[serde(skip_serializing_if = "is_default")]
     pub run: Option<Run>,

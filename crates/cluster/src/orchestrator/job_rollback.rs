@@ -7,7 +7,7 @@ use super::{
     job,
     reconciliation::ReconciliationBuilder,
 };
-use crate::model::{DesiredState, RestartCondition, TaskState};
+use crate::model::{DesiredState, TaskState};
 
 /// Reconciles a job that skips its run.
 pub(super) fn reconcile_skipped(context: &Context<'_>, changes: &mut ReconciliationBuilder) {
@@ -27,7 +27,7 @@ pub(super) fn settle_slot(context: &Context<'_>, slot: &SlotTasks<'_>, changes: 
         let is_server = !is_job_mode
             && context
                 .template(task.template_version)
-                .is_none_or(|template| template.restart.condition == RestartCondition::Any);
+                .is_none_or(|template| context.service.spec.always_restarts_with(template));
         let may_have_started =
             task.is_wanted() && task.desired == DesiredState::Running && task.node.is_some();
         if may_have_started && !context.cannot_stay(task) && !is_server {

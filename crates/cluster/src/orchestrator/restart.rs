@@ -211,7 +211,8 @@ pub(super) fn next_start_time(
     slot: &SlotTasks<'_>,
     ended: &Task,
 ) -> Option<Timestamp> {
-    let policy = &context.template(ended.template_version)?.restart;
+    let template = context.template(ended.template_version)?;
+    let policy = &template.restart;
     let completed = ended.status.state == TaskState::Complete;
     if context.state.is_last_attempt(ended) {
         return None;
@@ -227,7 +228,8 @@ pub(super) fn next_start_time(
     }
     let is_restarted = match policy.condition {
         RestartCondition::None => false,
-        RestartCondition::OnFailure => !completed,
+        RestartCondition::OnFailure if completed => context.service.spec.always_restarts_with(template),
+        RestartCondition::OnFailure => !(has_ended_its_work(ended) && context.state.runs_once(ended)),
         RestartCondition::Any => !(completed && context.service.spec.mode.is_job()),
     };
     if !is_restarted || has_used_all_attempts(context, slot, ended, policy) {
@@ -235,6 +237,12 @@ pub(super) fn next_start_time(
     }
     let delay = backoff::find_restart_delay(slot, ended, policy.delay.to_duration());
     Some(ended.status.since.plus(delay))
+}
+
+/// Returns whether the program of a task has run, and neither a health check nor its machine has stopped it.
+fn has_ended_its_work(task: &Task) -> bool {
+    let status = &task.status;
+    status.has_started() && !status.unhealthy && !status.hindrances.ended_with_machine
 }
 
 /// Returns whether the slot of `ended` has had the policy's `max_attempts` restarts within its `window`.

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     ids::TaskId,
-    model::{Mode, RestartCondition, Service, Slot, Task, TaskState},
+    model::{Mode, Service, Slot, Task, TaskState},
     state::State,
 };
 use std::sync::Arc;
@@ -62,8 +62,7 @@ fn select_repeated_failures<'a>(
     mut tasks: Vec<&'a Arc<Task>>,
 ) -> Option<Vec<&'a Arc<Task>>> {
     let started = service.rollout.as_ref().map(|rollout| rollout.started).unwrap_or_default();
-    let is_meant_to_end =
-        service.spec.mode.is_job() || service.spec.template.restart.condition != RestartCondition::Any;
+    let is_meant_to_end = service.spec.mode.is_job() || !service.spec.always_restarts();
     tasks.retain(|task| {
         let is_current = task.template_version == service.template_version && task.created >= started;
         is_current && ended_by_itself(task) && !state.blames_node(task)
@@ -116,11 +115,11 @@ fn find_unreplaced_task(context: &Context<'_>, slot: &SlotTasks<'_>) -> Option<T
     // a drain has marked as stopped, because the job does not run again when the node returns.
     let is_of_global_job = |task: &&Arc<Task>| service.spec.mode == Mode::GlobalJob && task.is_final();
     let ended = slot.unreplaced().next().or_else(|| slot.tasks.last().copied().filter(is_of_global_job))?;
-    let policy = &context.template(ended.template_version)?.restart;
+    let template = context.template(ended.template_version)?;
     let has_failed = match ended.status.state {
         TaskState::Failed | TaskState::Rejected => true,
-        // With the condition `Any`, the process is to run for ever, so a successful exit counts, too.
-        TaskState::Complete => policy.condition == RestartCondition::Any && !service.spec.mode.is_job(),
+        // If the process is to run for ever, a successful exit counts, too.
+        TaskState::Complete => service.spec.always_restarts_with(template) && !service.spec.mode.is_job(),
         _ => false,
     };
     let is_restarted = || next_start_time(context, slot, ended).is_some();

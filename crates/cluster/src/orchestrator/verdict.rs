@@ -15,10 +15,7 @@ use super::{
 use crate::{
     command::{Command, ProgressReport},
     ids::{TaskId, Timestamp},
-    model::{
-        FailureAction, HealthTest, Mode, NodeState, Progress, RestartCondition, Service, Slot, Task,
-        TaskState,
-    },
+    model::{FailureAction, HealthTest, Mode, NodeState, Progress, Service, Slot, Task, TaskState},
     releases::plan_failure,
     state::{State, dependency::is_one_shot},
 };
@@ -190,7 +187,7 @@ fn judge_slots(context: &Context<'_>, trusts_checks: bool) -> Verdict {
     let Context { state, service, now, .. } = *context;
     let spec = &service.spec;
     let must_end = is_one_shot(state, service);
-    let may_end = must_end || spec.template.restart.condition != RestartCondition::Any;
+    let may_end = must_end || !spec.always_restarts();
     let find_proof = |task: &Task| match task.status.state {
         TaskState::Complete if may_end && is_new(context, task) => Some(Timestamp::default()),
         TaskState::Running if !must_end && task.is_wanted() && context.current.contains(task) => {

@@ -91,8 +91,6 @@ pub enum NoteKind {
     Network,
     /// The nodes of tasks.
     Placement,
-    /// The restart policy.
-    Restart,
     /// The course of an update.
     Rollout,
     /// The runs of a job.
@@ -112,7 +110,6 @@ impl Keyword for NoteKind {
         ("image", Self::Image),
         ("network", Self::Network),
         ("placement", Self::Placement),
-        ("restart", Self::Restart),
         ("rollout", Self::Rollout),
         ("schedule", Self::Schedule),
         ("standby", Self::Standby),

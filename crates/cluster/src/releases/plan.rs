@@ -19,10 +19,7 @@ use crate::{
     command::{Failure, Rollback},
     directories::{mount_current_volumes, share_regained_volumes},
     handlers::derive_rollback,
-    model::{
-        ContainerSpec, FileUse, Release, ReleaseOrigin, RestartCondition, Service, ServiceName, ServiceSpec,
-        StackSpec,
-    },
+    model::{ContainerSpec, FileUse, Release, ReleaseOrigin, Service, ServiceName, ServiceSpec, StackSpec},
     planted_bugs::{self, Bug},
     state::{
         Rejection, State,
@@ -226,7 +223,7 @@ fn has_ever_completed(scope: Scope<'_>, name: &str, spec: &ServiceSpec) -> bool 
     let Some(job) = scope.find_service(name).filter(|service| is_one_shot(scope.state, service)) else {
         return false;
     };
-    (spec.mode.is_job() || spec.template.restart.condition != RestartCondition::Any)
+    (spec.mode.is_job() || !spec.always_restarts())
         && (has_finished(scope.state, job)
             || scope.stack.list_changes(name).any(|(_, change)| change.had_completed))
 }

@@ -18,7 +18,7 @@ use super::{Decisions, MAX_PLACEMENTS, cluster_view::ClusterView, group::Group};
 use crate::{
     feasibility::{compute_allocation, is_protected},
     ids::{ServiceId, TaskId},
-    model::{DesiredState, Mode, NodeState, RestartCondition, Task, TaskState},
+    model::{DesiredState, Mode, NodeState, Task, TaskState},
     orchestrator::find_unreplaced_tasks,
     sleep::ReservedCapacity,
     state::NodeLoad,
@@ -129,7 +129,7 @@ fn claim_for_restarts(view: &mut ClusterView<'_>, id: ServiceId) {
     let template = &service.spec.template;
     let has_failed = |task: &Task| match task.status.state {
         TaskState::Failed | TaskState::Rejected => true,
-        TaskState::Complete => template.restart.condition == RestartCondition::Any,
+        TaskState::Complete => service.spec.always_restarts_with(template),
         _ => false,
     };
     // Find the slots whose newest task has failed with the current template, and has no successor yet.

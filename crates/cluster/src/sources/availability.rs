@@ -10,7 +10,7 @@ use crate::{
     command::{DeploymentStep, Preparation},
     ids::Timestamp,
     level::Level,
-    model::{Activity, DesiredState, RestartCondition, RolloutState, Service, Task, TaskState},
+    model::{Activity, DesiredState, RolloutState, Service, Task, TaskState},
     orchestrator::explain_lasting_failure,
     state::{State, dependency::is_one_shot},
 };
@@ -67,7 +67,7 @@ fn judge_availability(state: &State, service: &Service, since: Timestamp, now: T
     }
     let works = |task: &Task| match task.status.state {
         // A successful exit is the expected end, unless the program is meant to run for ever.
-        TaskState::Complete => spec.template.restart.condition != RestartCondition::Any,
+        TaskState::Complete => !spec.always_restarts(),
         TaskState::Running if task.is_wanted() => {
             let proof_time = spec.update.monitor.to_duration().min(MAX_PROOF_TIME);
             task.status.running.is_some_and(|running| running.plus(proof_time) <= now)

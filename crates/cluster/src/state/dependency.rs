@@ -15,8 +15,8 @@ use super::State;
 use crate::{
     level::Level,
     model::{
-        Baseline, Condition, Dependency, DesiredState, Mode, RestartCondition, RolloutState, Service,
-        ServiceName, Slot, Task, TaskState,
+        Baseline, Condition, Dependency, DesiredState, Mode, RolloutState, Service, ServiceName, Slot, Task,
+        TaskState,
     },
     planted_bugs::{self, Bug},
 };
@@ -187,7 +187,7 @@ pub(crate) fn has_finished(state: &State, service: &Service) -> bool {
 /// successful exit.
 fn may_complete(service: &Service) -> bool {
     let spec = &service.spec;
-    !spec.has_runs() && (spec.mode.is_job() || spec.template.restart.condition != RestartCondition::Any)
+    !spec.has_runs() && (spec.mode.is_job() || !spec.always_restarts())
 }
 
 /// Returns the entries of `depends_on` with which other services wait for the completion of `service`.

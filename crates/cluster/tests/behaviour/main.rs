@@ -35,6 +35,7 @@ mod data_images;
 mod data_records;
 mod data_rollbacks;
 mod default_backups;
+mod default_restarts;
 mod deleted_volumes;
 mod dependencies;
 mod device_shares;

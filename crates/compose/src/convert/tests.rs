@@ -199,6 +199,7 @@ fn every_key_is_converted() {
             ..cluster::UpdateConfig::default()
         },
         endpoint_mode: cluster::EndpointMode::Dnsrr,
+        restart_origin: cluster::RestartOrigin::File,
         ..cluster::ServiceSpec::default()
     };
     let stack = load_stack(EVERYTHING);
@@ -222,12 +223,14 @@ fn defaults_are_those_of_docker() {
         networks: [("shop_default".to_owned(), cluster::NetworkUse::default())].into(),
         ..cluster::ContainerSpec::default()
     };
-    // The program may end, because the file was written for Docker Compose.
-    let condition = cluster::RestartCondition::OnFailure;
-    let restart = cluster::RestartPolicy { condition, ..cluster::RestartPolicy::default() };
+    let restart = cluster::RestartPolicy::without_key();
+    let restart_origin = cluster::RestartOrigin::Default;
     let template = cluster::TaskTemplate { container, restart, ..cluster::TaskTemplate::default() };
     let rollback_hints = cluster::RollbackHints { is_default: true, ..cluster::RollbackHints::default() };
-    assert_eq!(*web, cluster::ServiceSpec { template, rollback_hints, ..cluster::ServiceSpec::default() });
+    assert_eq!(
+        *web,
+        cluster::ServiceSpec { template, rollback_hints, restart_origin, ..cluster::ServiceSpec::default() }
+    );
     assert_eq!(stack.networks, [("shop_default".to_owned(), cluster::NetworkSpec::default())].into());
 }
 
@@ -243,9 +246,32 @@ fn service_modes_are_converted() {
         let text = format!("name: shop\nservices: {{web: {{image: a, deploy: {deploy}}}}}\n");
         let spec = load_stack(&text).services.remove("web").unwrap();
         assert_eq!(spec.mode, mode, "{deploy}");
-        // A completed job is not restarted.
-        let restarts = spec.template.restart.condition == cluster::RestartCondition::Any;
-        assert_eq!(restarts, !mode.is_job(), "{deploy}");
+    }
+}
+
+#[test]
+fn only_servers_always_restart_by_default() {
+    // The keys, whether the cluster chooses the rule, and whether exit code 0 restarts the service.
+    for (keys, is_default, always_restarts) in [
+        ("deploy: {replicas: 1, placement: {constraints: [node.hostname == a1]}}", true, false),
+        ("labels: {traefik.enable: 'false'}", true, false),
+        ("healthcheck: {disable: true}", true, false),
+        ("scale: 2", true, true),
+        ("deploy: {mode: global}", true, true),
+        ("deploy: {x-wharf-scale: {max: 2, cpus: 1}}", true, true),
+        ("ports: ['8080:80']", true, true),
+        ("x-wharf-route: 'http://shop.test:80'", true, true),
+        ("healthcheck: {test: 'true'}", true, true),
+        ("expose: ['80'], scale: 2", true, true),
+        ("expose: ['80']", false, false),
+        ("deploy: {mode: replicated-job, replicas: 2}", false, false),
+        ("restart: on-failure, ports: ['8080:80']", false, false),
+    ] {
+        let text = format!("name: shop\nservices: {{web: {{image: a, {keys}}}}}\n");
+        let spec = load_stack(&text).services.remove("web").unwrap();
+        assert_eq!(spec.template.restart, cluster::RestartPolicy::without_key(), "{keys}");
+        let found = (spec.has_default_restart(&spec.template), spec.always_restarts());
+        assert_eq!(found, (is_default, always_restarts), "{keys}");
     }
 }
 

@@ -62,13 +62,6 @@ fn mistakes_are_errors() {
 }
 
 #[test]
-fn the_key_changes_no_restart_policy() {
-    let [with, without] = [create_file("[]"), "services: {git: {image: a}}".to_owned()]
-        .map(|text| load_project(&text).services["git"].deploy.restart_policy);
-    assert!(with.is_some() && with == without);
-}
-
-#[test]
 fn a_label_is_valid_and_agrees_with_the_key() {
     let create = |label: &str| create_file(&format!("[203.0.113.7]\n    labels: {{wharf.allow: '{label}'}}"));
     load_project(&create("22=203.0.113.7, 3000-3001=203.0.113.7"));

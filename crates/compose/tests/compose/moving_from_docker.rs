@@ -1,7 +1,6 @@
 //! Tests of files that were written for Docker Compose or Swarm, and rely on how these read them.
 
 use crate::common::{Files, load_all, load_diagnostics, load_project};
-use wharf_cluster::model::RestartCondition;
 use wharf_compose::{Loaded, NetworkMode};
 
 fn load(text: &str) -> Loaded {
@@ -117,34 +116,26 @@ volumes: {data: }",
     }
 }
 
-/// Docker Compose runs a program once, unless `restart` is set. Swarm always restarts it.
 #[test]
-fn programs_end_in_files_for_docker_compose() {
-    let condition = |text: &str| {
-        let loaded = load(&format!("services:\n  seed: {{image: a}}\n  db: {text}"));
-        let seed = &loaded.project.services["seed"];
-        (seed.deploy.restart_policy.map(|policy| policy.condition), loaded.completing_services.join(" "))
+fn keys_of_swarm_are_found() {
+    let has_keys = |deploy: &str| {
+        load(&format!(
+            "services:
+  db: {{image: a, deploy: {{{deploy}}}}}"
+        ))
+        .has_swarm_keys
     };
-    let once = Some(RestartCondition::OnFailure);
-    assert_eq!(condition("{image: a}"), (once, "seed db".to_owned()));
-    assert_eq!(condition("{image: a, restart: always}"), (once, "seed".to_owned()));
-    // Files for Compose select GPUs and limits in `deploy`, too.
-    assert_eq!(
-        condition("{image: a, deploy: {resources: {limits: {cpus: 1}}}}"),
-        (once, "seed db".to_owned())
-    );
-    for deploy in
-        ["x-wharf-scale: {max: 2, cpus: 1}", "x-wharf-canary: 10%", "placement: {x-wharf-priority: 1}"]
-    {
-        assert_eq!(condition(&format!("{{image: a, deploy: {{{deploy}}}}}")), (once, "seed db".to_owned()));
+    for deploy in [
+        "resources: {limits: {cpus: 1}}",
+        "x-wharf-scale: {max: 2, cpus: 1}",
+        "x-wharf-canary: 10%",
+        "placement: {x-wharf-priority: 1}",
+    ] {
+        assert!(!has_keys(deploy), "{deploy}");
     }
     for deploy in ["replicas: 2", "placement: {x-wharf-priority: 1, max_replicas_per_node: 1}"] {
-        // Only `db` gets Swarm's default.
-        let db = format!("{{image: a, deploy: {{{deploy}}}}}");
-        assert_eq!(condition(&db), (once, "seed".to_owned()));
-        assert!(load(&format!("services:\n  db: {db}")).has_swarm_keys);
+        assert!(has_keys(deploy), "{deploy}");
     }
-    assert!(!load("services:\n  db: {image: a}").has_swarm_keys);
 }
 
 #[test]

@@ -48,10 +48,7 @@ fn a_schedule_makes_a_job_that_is_not_restarted() {
 fn a_schedule_does_not_change_the_restarts_of_other_services() {
     let text = "services: {setup: {image: a}, job: {image: a, deploy: {x-wharf-schedule: '@daily'}}}";
     let project = load_all(&Files::new([("compose.yaml", text)]), &["compose.yaml"]).unwrap().project;
-    assert_eq!(
-        project.services["setup"].deploy.restart_policy.unwrap().condition,
-        RestartCondition::OnFailure
-    );
+    assert_eq!(project.services["setup"].deploy.restart_policy, None);
 }
 
 #[test]

@@ -9,7 +9,7 @@ use wharf_tests::{import_busybox, wait_for, wait_until};
 const STACK: &str = "
 name: shop
 services:
-  db: {image: 'IMAGE', command: [sleep, 1d], stop_signal: SIGKILL, volumes: ['data:/data', 'index:/index']}
+  db: {image: 'IMAGE', command: [sleep, 1d], stop_signal: SIGKILL, restart: always, volumes: ['data:/data', 'index:/index']}
 volumes:
   data: {x-wharf-standby: {max_loss: 15s}, driver_opts: SETTINGS}
   index: {x-wharf-standby: {}, driver_opts: {size: 4M}}

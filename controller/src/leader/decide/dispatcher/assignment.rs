@@ -56,6 +56,8 @@ struct SentTask {
     /// Source addresses that may reach the ports which the task publishes on its own node.
     allowed_sources: AllowedSources,
     image_volumes: image_volumes::Summary,
+    /// Policy for restarts without controllers, and whether the task runs once. Scaling changes both.
+    restart: Option<(RestartPolicy, bool)>,
     is_cluster_silent: bool,
     would_escape_isolation: bool,
     holds_clients: bool,
@@ -75,6 +77,10 @@ impl SentTask {
             moving,
             allowed_sources: find_host_limits(state, task).cloned().unwrap_or_default(),
             image_volumes: image_volumes::Summary::of(state, task),
+            restart: state
+                .service(task.service)
+                .zip(state.template_of(task))
+                .map(|(service, template)| (choose_restart_policy(service, template), state.runs_once(task))),
             is_cluster_silent: state.is_silent(),
             would_escape_isolation: would_escape_isolation(state, task),
             holds_clients: state.service(task.service).is_some_and(|service| state.holds_clients(service)),
@@ -298,6 +304,7 @@ impl Assignment {
             has_adopted_files: service.spec.has_adopted_files()
                 && state.passes_files(&service.spec.template, template),
             // These four matter when the task stops or starts, and are sent again with each desired state.
+            runs_once: state.runs_once(task),
             keeps_files: state.keeps_files(task),
             ends_by_restart: task.ends_by_restart(),
             begins_by_restart: state.begins_by_restart(task),
@@ -429,6 +436,7 @@ fn is_assigned_to(task: &Task, node: NodeId) -> bool {
 fn choose_restart_policy(service: &Service, template: &TaskTemplate) -> RestartPolicy {
     let condition = match template.restart.condition {
         RestartCondition::Any if service.spec.mode.is_job() => RestartCondition::OnFailure,
+        _ if service.spec.always_restarts_with(template) => RestartCondition::Any,
         condition => condition,
     };
     RestartPolicy { condition, ..template.restart.clone() }

@@ -17,7 +17,7 @@ use crate::{
     feasibility::{Candidate, Locations, check_capacity},
     ids::Timestamp,
     level::Level,
-    model::{DesiredState, NodeState, Progress, RestartCondition, Slot, Task, TaskState},
+    model::{DesiredState, NodeState, Progress, Slot, Task, TaskState},
     orchestrator::{
         context::{Context, SlotTasks},
         node_trouble::has_caused_end,
@@ -364,7 +364,7 @@ fn is_failure(context: &Context<'_>, task: &Task) -> bool {
         // Tasks that are always restarted are not supposed to end.
         TaskState::Complete => context
             .template(task.template_version)
-            .is_some_and(|template| template.restart.condition == RestartCondition::Any),
+            .is_some_and(|template| context.service.spec.always_restarts_with(template)),
         _ => false,
     };
     let is_early =

@@ -7,8 +7,8 @@ use crate::{
     handlers::{find_lost_task, is_entry, is_server},
     ids::Timestamp,
     model::{
-        DataId, DesiredState, Mode, NodeState, PointData, PointStep, Release, ReleaseOutcome,
-        RestartCondition, RestorePoint, ReturnObstacle, Service, ServiceName, Stack, Task, TaskState,
+        DataId, DesiredState, Mode, NodeState, PointData, PointStep, Release, ReleaseOutcome, RestorePoint,
+        ReturnObstacle, Service, ServiceName, Stack, Task, TaskState,
     },
     planted_bugs::{self, Bug},
     state::{State, dependency::is_one_shot},
@@ -338,7 +338,7 @@ impl<'a> Steps<'a> {
             || tasks.any(|task| match task.status.state {
                 TaskState::Running => task.desired == DesiredState::Running && task.is_listening(),
                 // A service may run once, although nothing waits for that.
-                TaskState::Complete => service.spec.template.restart.condition != RestartCondition::Any,
+                TaskState::Complete => !service.spec.always_restarts(),
                 _ => false,
             })
     }

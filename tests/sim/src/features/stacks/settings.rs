@@ -6,8 +6,8 @@ use wharf_cluster::ids::Millis;
 use wharf_cluster::model::{
     Affinity, Canary, ContainerSpec, DeviceRequest, Distance, EndpointMode, FailureAction, HealthCheck,
     HealthTest, Mode, Mount, MountKind, NetworkMode, NetworkUse, Order, Overlap, Placement, Platform, Port,
-    PortMode, PortRange, Preference, Protocol, Reservation, RestartCondition, RestartPolicy, ScalePolicy,
-    Schedule, ServiceSpec, Strategy, Submounts, UpdateConfig,
+    PortMode, PortRange, Preference, Protocol, Reservation, RestartCondition, RestartOrigin, RestartPolicy,
+    ScalePolicy, Schedule, ServiceSpec, Strategy, Submounts, UpdateConfig,
 };
 use wharf_routes::labels::ROUTE_LABEL;
 
@@ -52,6 +52,14 @@ pub(super) fn draw_service(
     }
     draft.fill_container(container);
     spec.template.restart = draft.draw_restart_policy();
+    // Such a service may stay down anyway.
+    if !role.is_job()
+        && spec.template.restart.condition == RestartCondition::OnFailure
+        && spec.template.restart.window.is_zero()
+    {
+        spec.template.restart = RestartPolicy::without_key();
+        spec.restart_origin = RestartOrigin::Default;
+    }
     spec.template.resources.reservations = draft.draw_reservation();
     spec.template.placement = draft.draw_placement(spec.mode);
     spec.update = draft.draw_update();
