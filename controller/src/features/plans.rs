@@ -111,7 +111,6 @@ pub async fn plan_stack(
     }
     project.add_to_plan(state, &mut plan);
     plan.notes.extend(notes);
-    }
     plan.amendments = request.intent.is_some().then_some(amendments);
     plan.disclose(disclosure);
     Ok(plan)

@@ -179,6 +179,12 @@ impl Domain for Services {
                 queue.needs_scheduling = true;
                 queue.add_dependents(state, *id);
                 queue.add_data_successors(state, *id);
+                // A dependent lets a service without a restart policy start again after a failure.
+                if matches!(event, Event::ServiceCreated { .. } | Event::ServiceUpdated { .. })
+                    && let Some(service) = state.service(*id)
+                {
+                    queue.add_dependencies(state, service);
+                }
             }
             Event::ServiceRemoved { id } => {
                 queue.services.remove(id);
