@@ -23,9 +23,9 @@ use crate::error::format_error;
 use crate::tasks::lifecycle::SettingsChange;
 use crate::worker::{RequestError, StartOutcome, StopOptions, StopOutcome};
 
-/// Message of `Ended` that stands for `was_running` at Docker endpoints below feature level 9.
+/// Message of `Ended` that accompanies `was_running`.
 const RUNNING: &str = "running";
-/// Message of `Ended` that stands for `has_exited` at Docker endpoints below feature level 9.
+/// Message of `Ended` that accompanies `has_exited`.
 const EXITED: &str = "exited";
 /// Grace period of a container that is never killed: a hundred years.
 const UNLIMITED: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);

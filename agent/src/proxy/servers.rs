@@ -14,7 +14,6 @@ pub(super) fn list_servers(table: &Table, view: &ClusterView) -> Servers {
     let mut servers = Servers::new();
     for (service, reach) in &table.services {
         if let Reach::Nodes(addresses) = reach {
-            // An older leader sends no versions.
             let versions = table.host_versions.get(service).map(Vec::as_slice).unwrap_or_default();
             let nodes = addresses.iter().enumerate().map(|(position, address)| Server {
                 address: *address,

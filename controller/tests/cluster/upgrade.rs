@@ -1,6 +1,6 @@
 //! Upgrade of a running cluster, one controller at a time, and the refusal of programs that are too old. The
-//! controllers simulate the previous version by supporting only its feature level. Their commands were written
-//! by the real first version (`crates/codec/tests/fixtures/level1`).
+//! controllers simulate the previous version by supporting only its feature level. Their commands were
+//! written by the real first version (`crates/codec/tests/fixtures/level1`).
 
 use tokio_stream::once;
 use tonic::{Code, Status};

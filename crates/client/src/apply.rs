@@ -180,9 +180,6 @@ impl Client {
     /// Creates or updates a stack, if it still has the version of its plan. Uploads the files of its project
     /// that the cluster lacks.
     ///
-    /// Call this function even if the plan lists no changes, because older controllers list only the changes
-    /// of services.
-    ///
     /// # Errors
     /// As [`Client::call`]. The kind is [`ErrorKind::Conflict`] if the stack has another version.
     pub async fn apply_stack(&self, spec: StackSpec, planned_version: u64) -> Result<()> {

@@ -43,8 +43,8 @@ impl Level {
     pub const TENTH: Level = Level(10);
     /// Highest level that this version supports.
     pub const NEWEST: Level = Level::TENTH;
-    /// Level of the previous release, whose programs work beside this version. Older programs are refused, but
-    /// their data still opens.
+    /// Level of the previous release, whose programs work beside this version. Older programs are refused,
+    /// but their data still opens.
     pub const PREVIOUS: Level = Level::NINTH;
 
     /// Returns whether this version works with a program that reports `level` as its highest one.

@@ -6,7 +6,7 @@
 
 use crate::{
     client::{Client, into_registries, list_request},
-    failure::{Failure, Result, USAGE},
+    failure::{Failure, Result},
 };
 use std::{
     borrow::Cow,
@@ -36,11 +36,7 @@ impl Registries {
     /// # Errors
     /// If the request fails.
     pub async fn fetch(client: &Client) -> Result<Self> {
-        let found = match client.get(&list_request(Kind::Registry)).await {
-            // Older controllers reject the unknown kind as a usage error. They have no registry settings.
-            Err(failure) if failure.exit_code == USAGE => Vec::new(),
-            objects => into_registries(objects?),
-        };
+        let found = into_registries(client.get(&list_request(Kind::Registry)).await?);
         Ok(Registries(found.into_iter().map(|registry| (registry.host.clone(), registry)).collect()))
     }
 

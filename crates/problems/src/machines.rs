@@ -318,7 +318,6 @@ fn describe_trouble(name: &str, description: &NodeDescription) -> Problem {
             ]
         }
         None if description.shutting_down => vec![advise("See when it is back:", &["get", "nodes", "-w"])],
-        // An older agent names no cause.
         None => vec![read_log()],
     };
     let severity = if description.shutting_down { Severity::Warning } else { Severity::Critical };

@@ -225,7 +225,6 @@ Example:
   wharf controller reset-time")]
     ResetTime,
     /// Transfer leadership to a controller
-    #[command(alias = "transfer")]
     #[command(after_help = "\
 Example:
   wharf controller transfer-leader c2")]

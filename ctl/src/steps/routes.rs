@@ -27,8 +27,7 @@ pub(crate) async fn fetch_certificates(client: &Client) -> Result<SiteCertificat
 /// # Errors
 /// If standard output cannot be written.
 pub(crate) async fn print_stack_routes(client: &Client, stack: &str) -> Result<()> {
-    // The stack already runs, so the command must not fail because of an older controller or a change of the
-    // leader.
+    // The stack already runs, so the command must not fail because of a change of the leader.
     let Ok(Routes { routes, .. }) = fetch_routes(client, stack).await else { return Ok(()) };
     let urls = list_urls(&routes);
     let Some(width) = urls.iter().map(|(service, _)| service.len()).max() else { return Ok(()) };

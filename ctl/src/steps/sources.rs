@@ -29,7 +29,7 @@ pub(crate) fn find_stack<'a>(source: &'a Source, name: &str) -> Option<&'a Sourc
 /// changed the stack. Deployments that have not changed it have the time 0, so only one of them is in the
 /// result.
 pub(crate) async fn list_commits(client: &Client, stack: &str) -> BTreeMap<u64, String> {
-    // An error is normal here: most stacks have no source, and older controllers do not support sources.
+    // An error is normal here: most stacks have no source.
     let Ok(source) = fetch_source(client, stack).await else { return BTreeMap::new() };
     let deployments = find_stack(&source, stack).into_iter().flat_map(|stack| &stack.deployments);
     deployments

@@ -113,7 +113,13 @@ impl Fault {
             Fault::DisconnectHost(index) => cluster.controller_host(*index).disconnect(),
             Fault::Transfer(index) => {
                 // The request fails if this controller is the leader already or there is no leader.
-                cluster.run(&["controller", "transfer", &format!("c{}", index + 1), "--timeout", "2s"]);
+                cluster.run(&[
+                    "controller",
+                    "transfer-leader",
+                    &format!("c{}", index + 1),
+                    "--timeout",
+                    "2s",
+                ]);
             }
             Fault::Replace(index) => cluster.replace_controller(*index),
             Fault::Demote(index) => {

@@ -12,7 +12,7 @@ use super::exchange::create_client;
 /// Returns the address of the leader of a term after `term`, if one of the `others` learns of such a leader
 /// within a few seconds.
 pub(super) async fn find_next_leader(others: Dialer, term: u64) -> Option<String> {
-    // Errors do not matter, because the session still has its timeout. Older controllers refuse this call.
+    // Errors do not matter, because the session still has its timeout.
     let connected = others.connect().await.ok()?;
     let response = create_client(connected.channel).wait_for_next_leader(NextLeaderRequest { term }).await;
     let leader = response.ok()?.into_inner().leader;

@@ -1,5 +1,5 @@
-//! Moves a volume as one archive. Only controllers of feature level 9 ask for that, if the incremental copy of
-//! `volume_job` was refused or has become useless.
+//! Moves a volume as one archive. Only controllers of feature level 9 ask for that, if the incremental copy
+//! of `volume_job` was refused or has become useless.
 //!
 //! The controller relays these messages: the volume's size, the volume as one archive in chunks, and the size
 //! again with a digest of the files. The receiver keeps its copy only if it has the same digest.

@@ -98,7 +98,7 @@ struct Measurements {
     /// Arrival time of each node's report, and its request counters, which are subtracted from `sums` when
     /// the report is replaced or expires.
     reports: BTreeMap<NodeId, (Instant, Vec<RecentRoute>)>,
-    /// Each node's report for rebalancing. Older agents send none.
+    /// Each node's report for rebalancing.
     balance: BTreeMap<NodeId, NodeReport>,
     /// Time of each route's last successful request. It is kept when the node's report is removed. Otherwise,
     /// older failures at other nodes would be part of the streak again.

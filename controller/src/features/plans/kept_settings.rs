@@ -1,4 +1,4 @@
-//! Keeps the settings of a service that an edit does not mention. Clients of Docker's API cannot express them.
+//! Keeps the settings of a service that an edit does not mention, because its client cannot express them.
 
 use wharf_cluster::model::ServiceSpec;
 

@@ -101,7 +101,7 @@ mod tests {
             assert_eq!(matches_any_name(&web, &[name.to_owned()]), expected, "{name}");
         }
         assert!(matches_any_name(&web, &[]));
-        // An older controller does not send the service.
+        // An event that version 0.1.0 has stored lacks the service.
         assert!(matches_any_name(&event("task", "shop/web.3", ""), &["web".to_owned()]));
         // Names of services can contain dots.
         for app in [event("service", "shop/my.app", ""), event("task", "shop/my.app.1", "shop/my.app")] {

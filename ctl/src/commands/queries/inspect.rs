@@ -81,7 +81,7 @@ async fn find_by_name(client: &Client, target: &str) -> Result<Vec<Object>> {
     });
     for kind in PREFERRED_KINDS.into_iter().chain(others) {
         match fetch(client, kind, target.to_owned()).await {
-            // Try the next kind. `USAGE` comes from older controllers that do not support this one.
+            // Try the next kind. `USAGE` means that the name is not valid for this one.
             Err(failure) if matches!(failure.exit_code, NOT_FOUND | USAGE) => {}
             found => return found,
         }

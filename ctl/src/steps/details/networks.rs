@@ -8,8 +8,7 @@ use crate::{
 use wharf_cluster::{keywords::Keyword, model::PortMode};
 use wharf_proto::v1::{ContainerSpec, Kind, Network, Port, Service};
 
-/// Returns all networks if any of the services uses one. Otherwise, none are requested: older controllers do
-/// not support networks.
+/// Returns all networks if any of the services uses one. Otherwise, none are requested.
 pub(super) async fn list_networks(client: &Client, services: &[Service]) -> Result<Vec<Network>> {
     let has_network =
         |service| container_spec(service).is_some_and(|container| !container.networks.is_empty());

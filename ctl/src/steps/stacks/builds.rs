@@ -114,7 +114,7 @@ async fn report_build(client: &Client, stack: &str, failed_service: &str, detail
         failed_service: failed_service.to_owned(),
         details,
     };
-    // Older controllers lack the call, and the user has seen the result of the build anyway.
+    // An error does not matter, because the user has seen the result of the build.
     let _ = client.write(request, async |mut api, request| api.report_build(request).await).await;
 }
 

@@ -25,7 +25,7 @@ impl Summary {
     }
 }
 
-/// Returns the mounts of a task's image volumes. As ordinary mounts, they also work on older agents.
+/// Returns the mounts of a task's image volumes.
 pub(super) fn list_mounts(service: &Service, task: &Task) -> Vec<Mount> {
     let mounts = service.list_task_image_volumes(task).map(|(name, mount)| Mount {
         kind: MountKind::Volume { name: Some(name.to_string()), nocopy: false, subpath: None },
