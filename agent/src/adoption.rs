@@ -44,7 +44,6 @@ use wharf_proto::adoption::remove_spec;
 use wharf_proto::v1::adoption_request::Step;
 use wharf_proto::v1::{AdoptionRecord, AdoptionRequest, StreamData};
 
-use crate::blocking::run_blocking;
 use crate::worker::Worker;
 use copies::Copies;
 use records::Records;

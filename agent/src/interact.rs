@@ -226,14 +226,6 @@ fn refusal(code: Code, message: impl Into<String>) -> Refusal {
     Refusal { code: code.into(), message: message.into(), cause: None }
 }
 
-/// Runs work that blocks.
-async fn run_blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, Refusal> + Send + 'static,
-) -> Result<T, Refusal> {
-    let result = tokio::task::spawn_blocking(work).await;
-    result.unwrap_or_else(|error| Err(refusal(Code::Internal, error.to_string())))
-}
-
 fn invalid_request(invalid: &impl ToString) -> Refusal {
     refusal(Code::InvalidArgument, invalid.to_string())
 }

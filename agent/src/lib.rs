@@ -4,7 +4,6 @@
 //! each one does.
 
 mod adoption;
-mod blocking;
 pub mod build;
 pub mod controllers;
 pub mod dns;

@@ -6,11 +6,11 @@ use std::time::Duration;
 use thiserror::Error;
 use tokio::sync::mpsc;
 use wharf_cluster::ids::TaskId;
+use wharf_files::run_blocking;
 use wharf_proto::v1::stream_data::Data;
 use wharf_proto::v1::{LogEntry, LogsRequest, StreamData, TaskLogs};
 use wharf_runtime::logs::{Entry, LineReader, Start};
 
-use crate::blocking::run_blocking_io;
 use crate::worker::Worker;
 
 /// Interval at which a log that is followed is read.
@@ -100,7 +100,7 @@ async fn read_lines(
     let dir = worker.log_dir(task);
     // Requests have times in milliseconds, logs in nanoseconds.
     let start = Start { tail: options.tail, since: options.since.saturating_mul(1_000_000) };
-    let mut reader = run_blocking_io(move || LineReader::open(&dir, start)).await?;
+    let mut reader = run_blocking(move || LineReader::open(&dir, start)).await?;
     // `tail` only selects where reading starts. Lines that the task writes meanwhile are only for clients
     // that follow the log, so for other clients, `tail` also limits the number of lines.
     let mut remaining = if options.follow { None } else { options.tail };
@@ -108,7 +108,7 @@ async fn read_lines(
         // Whether the task has ended is checked before the log is read. If it were checked afterwards, lines
         // that the task wrote in between would be lost.
         let stop_at_end = !options.follow || worker.has_ended(task);
-        let (mut lines, next_reader) = run_blocking_io(move || {
+        let (mut lines, next_reader) = run_blocking(move || -> io::Result<_> {
             let lines = reader.read()?;
             Ok((lines, reader))
         })

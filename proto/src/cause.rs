@@ -7,7 +7,7 @@ use wharf_units::{CommandLine, text::escape_value};
 use prost::Message;
 use tonic::{Status, metadata::MetadataValue};
 
-use crate::v1::{AdvisedCommand, Cause};
+use crate::v1::{AdvisedCommand, Cause, Refusal};
 
 const CAUSE_HEADER: &str = "wharf-cause-bin";
 /// Largest size of an encoded cause. A name from a request can be longer than a header may be.
@@ -34,6 +34,12 @@ impl Cause {
             status.metadata_mut().insert_bin(CAUSE_HEADER, MetadataValue::from_bytes(&self.encode_to_vec()));
         }
         status
+    }
+}
+
+impl From<wharf_files::Interrupted> for Refusal {
+    fn from(interrupted: wharf_files::Interrupted) -> Self {
+        Refusal { code: tonic::Code::Internal.into(), message: interrupted.to_string(), cause: None }
     }
 }
 

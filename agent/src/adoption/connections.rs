@@ -10,6 +10,7 @@ use futures::future::join_all;
 use procfs::net::TcpState;
 use wharf_adopt::api::Container;
 use wharf_adopt::connections::{HOST_GATEWAY, Lookup, Sockets, find_connections};
+use wharf_files::run_blocking;
 use wharf_proto::v1::adoption_reply::Reply;
 use wharf_proto::v1::tried_connection::Outcome;
 use wharf_proto::v1::{AdoptedConnection, AdoptionCheck, AdoptionRecord, ConnectionLookup, TriedConnection};
@@ -19,7 +20,7 @@ use super::docker::{Docker, Inspection};
 use super::files::find_process;
 use super::own_files::list_slots;
 use super::replies::Replies;
-use super::{Adoptions, machine, run_blocking};
+use super::{Adoptions, machine};
 use crate::network::run_in_namespace;
 use crate::worker::AdoptedSlot;
 
@@ -41,7 +42,7 @@ pub(super) async fn record(docker: &Docker, records: &mut [AdoptionRecord]) -> R
         !is_task(container) && mode != "host" && !mode.starts_with("container:")
     });
     let host_gateway = machine::find_host_gateway(docker).await?;
-    let found = run_blocking(move || {
+    let found = run_blocking(move || -> Result<_> {
         let sockets = Vec::from_iter(containers.iter().filter_map(read_sockets));
         let name = |id: &str| containers.iter().find(|it| it.id == id).map_or("", Container::name).to_owned();
         let connections = find_connections(&sockets, host_gateway).into_iter();
@@ -160,7 +161,7 @@ impl Adoptions {
             attempt.ok_or_else(|| "the client no longer runs".to_owned())
         };
         let outcome = match attempt {
-            Ok(attempt) => run_blocking(move || Ok(attempt.run())).await?,
+            Ok(attempt) => run_blocking(move || anyhow::Ok(attempt.run())).await?,
             Err(obstacle) => Outcome::NotTried(obstacle),
         };
         let name =

@@ -13,12 +13,11 @@ use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 use tonic::codegen::Bytes;
 use wharf_adopt::api::Volume;
-use wharf_files::if_exists;
+use wharf_files::{if_exists, run_blocking};
 use wharf_image::rootfs::file_copy::{FileHandle, visit_tree};
 use wharf_units::format_bytes;
 
 use super::replies::Replies;
-use super::run_blocking;
 use crate::volumes::mirror::{Replica, Scanner};
 use crate::volumes::room::make_room_in;
 use crate::worker::{AdoptedCopy, Worker};
@@ -91,7 +90,7 @@ impl Copies {
     /// Runs the last round, verifies the copy, and writes it to the disk. On the way in, returns the copy.
     pub(super) async fn finish(self: &Arc<Self>, transfer: &Transfer) -> Result<Option<AdoptedCopy>> {
         let (copies, order) = (self.clone(), transfer.clone());
-        let finished = run_blocking(move || {
+        let finished = run_blocking(move || -> Result<_> {
             let Mirror { target, mut scanner, mut replica, incoming, .. } = copies.take(&order)?;
             let round = scanner.scan(&mut replica, /* is_last */ true)?;
             replica.finish(&round.digest)?;

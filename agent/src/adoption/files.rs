@@ -9,20 +9,20 @@ use std::path::Path;
 use anyhow::Result;
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
 use rustix::io::Errno;
+use wharf_files::run_blocking;
 use wharf_image::rootfs::file_copy::{FileHandle, Root};
 use wharf_proto::v1::adoption_reply::Reply;
 use wharf_proto::v1::{AdoptionFiles, ContainerFile, NodeFile};
 
 use super::docker::{Docker, check_name};
 use super::replies::Replies;
-use super::run_blocking;
 
 const MAX_FILE_BYTES: u64 = 2 << 20;
 const MAX_ENTRIES: usize = 1000;
 
 pub(super) async fn read(request: AdoptionFiles, replies: &Replies) -> Result<()> {
     for path in request.paths {
-        let file = run_blocking(move || {
+        let file = run_blocking(move || -> Result<_> {
             let is_directory = Path::new(&path).is_dir();
             let opened = open_on_node(&path);
             Ok(describe(NodeFile { path, is_directory, ..NodeFile::default() }, opened))
@@ -36,7 +36,7 @@ pub(super) async fn read(request: AdoptionFiles, replies: &Replies) -> Result<()
     for ContainerFile { container, path } in request.container_files {
         check_name(&container)?;
         let inspection = docker.inspect_container(&container).await?;
-        let file = run_blocking(move || {
+        let file = run_blocking(move || -> Result<_> {
             // Docker's own API for files does not see the secrets of Swarm.
             let opened = inspection
                 .and_then(|found| find_process(&found.id, found.state.pid))

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use wharf_adopt::api::{Info, ListedContainer, Service, Volume};
+use wharf_files::run_blocking;
 use wharf_proto::v1::adoption_reply::Reply;
 use wharf_proto::v1::{AdoptedVolume, AdoptionFinish, AdoptionPhase, AdoptionRecord, DockerRemnant};
 
@@ -14,7 +15,7 @@ use super::copies::{examine, identify, locate_data};
 use super::docker::{Docker, Inspection, is_started};
 use super::replies::Replies;
 use super::swarm::SERVICE_LABEL;
-use super::{Adoptions, barriers, own_files, run_blocking};
+use super::{Adoptions, barriers, own_files};
 use crate::error::format_error;
 
 /// Object of Docker, with the path of the request that removes it.
@@ -47,7 +48,8 @@ impl Adoptions {
             ensure!(record.revived.is_empty(), "Docker has run {name} again; first see: wharf status");
         }
         // An admin may have stopped or removed Docker since the adoption.
-        let docker = if run_blocking(|| Ok(is_started())).await? { Docker::find().await? } else { None };
+        let docker =
+            if run_blocking(|| anyhow::Ok(is_started())).await? { Docker::find().await? } else { None };
         let _placeholders = self.placeholders.lock().await;
         if let Some(docker) = docker {
             for Remnant { path, description } in list_remnants(&docker, &records, request).await? {

@@ -11,13 +11,14 @@ use serde::Deserialize;
 use tokio::time::timeout;
 use wharf_adopt::api::{self, MountPoint};
 use wharf_adopt::surroundings::find_shared_data;
+use wharf_files::run_blocking;
 use wharf_proto::v1::{AdoptionRecord, AdoptionVisit};
 
+use super::Adoptions;
 use super::containers::{is_successor, list_in_order};
 use super::docker::{self, Docker, Inspection, send};
 use super::watch::{CHECK_INTERVAL, CONNECT_INTERVAL};
 use super::way_back::is_with_wharf;
-use super::{Adoptions, run_blocking};
 use crate::error::format_error;
 
 const EVENT_FILTER: &str =
@@ -82,7 +83,7 @@ impl Adoptions {
     }
 
     async fn follow_guests(&self) -> Result<()> {
-        if !self.has_records().await || !run_blocking(|| Ok(docker::is_started())).await? {
+        if !self.has_records().await || !run_blocking(|| anyhow::Ok(docker::is_started())).await? {
             return Ok(());
         }
         let Some(docker) = Docker::find().await? else { return Ok(()) };

@@ -6,13 +6,13 @@ use anyhow::{Context, Result, ensure};
 use futures::StreamExt;
 use reqwest::{Body, Method};
 use tokio_stream::wrappers::ReceiverStream;
+use wharf_files::run_blocking;
 use wharf_image::rootfs::file_copy::{chunk_reader, chunk_writer};
 use wharf_image::{ImageName, Images, PushOptions, bundle};
 use wharf_proto::v1::AdoptedImage;
 
 use super::docker::{Docker, check_name, send};
 use super::replies::Replies;
-use super::run_blocking;
 use crate::images::UserImages;
 
 const CHUNK_SIZE: usize = 256 << 10;
@@ -85,7 +85,7 @@ pub(super) async fn restore(docker: &Docker, images: &Images, id: &str) -> Resul
     }
     let (mut writer, chunks) = chunk_writer(CHUNK_SIZE);
     let content = images.content().clone();
-    let saving = run_blocking(move || {
+    let saving = run_blocking(move || -> Result<_> {
         bundle::save(&content, &collected, &mut writer)?;
         Ok(writer.flush()?)
     });

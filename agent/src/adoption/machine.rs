@@ -16,12 +16,12 @@ use tokio::process::Command;
 use tokio::time::timeout;
 use wharf_adopt::api::{Container, Network};
 use wharf_adopt::surroundings::{self, Job, Machine, Process, SHOW_UNITS, Subject};
+use wharf_files::run_blocking;
 use wharf_image::rootfs::file_copy::FileHandle;
 use wharf_proto::v1::AdoptionRecord;
 
 use super::containers::list_in_order;
 use super::docker::Docker;
-use super::run_blocking;
 
 const MAX_SCRIPT_BYTES: u64 = 256 << 10;
 const SYSTEMD_TIMEOUT: Duration = Duration::from_secs(30);
@@ -73,7 +73,7 @@ pub(super) async fn find_jobs(
         Err(error) => (String::new(), Some(error)),
     };
     let files = Files { docker_socket: docker.socket().to_owned() };
-    let jobs = run_blocking(move || {
+    let jobs = run_blocking(move || -> Result<_> {
         let subjects = Vec::from_iter(containers.iter().map(|container| Subject::new(container, &files)));
         Ok(surroundings::find_jobs(&files, &list_processes()?, &units, &subjects))
     });

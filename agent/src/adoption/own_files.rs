@@ -8,18 +8,18 @@ use std::fs::{self, File};
 use anyhow::{Context, Result, ensure};
 use futures::future::join_all;
 use wharf_adopt::layers;
-use wharf_files::{if_exists, sync_parent};
+use wharf_files::{if_exists, run_blocking, sync_parent};
 use wharf_image::rootfs::file_copy::IdMaps;
 use wharf_image::{load_changed_files, remove_tree};
 use wharf_proto::v1::adoption_reply::Reply;
 use wharf_proto::v1::{AdoptionRecord, OwnFiles};
 
+use super::Adoptions;
 use super::containers::{is_task, list_in_order};
 use super::docker::{Docker, Inspection, check_name, if_found};
 use super::replies::Replies;
 use super::roots::{Roots, convert_changes, list_changes};
 use super::survey::find_own_directories;
-use super::{Adoptions, run_blocking};
 use crate::volumes::room::make_room_in;
 use crate::worker::AdoptedSlot;
 
@@ -64,7 +64,7 @@ pub(super) async fn describe_data(docker: &Docker, id: &str) -> Result<String> {
     }
     let roots = Roots::find(docker).await?;
     let Some(root) = roots.open(&container).await? else { return Ok(String::new()) };
-    run_blocking(move || Ok(layers::describe(&changed.examine(&root.path())?.summarise()))).await
+    run_blocking(move || anyhow::Ok(layers::describe(&changed.examine(&root.path())?.summarise()))).await
 }
 
 /// Lists the directories with data that one of Docker's containers still has outside of its mounts.
@@ -113,7 +113,7 @@ impl Adoptions {
         }
         let Some(root) = roots.open(&container).await? else { return Ok(()) };
         let (worker, directory) = (self.worker.clone(), self.worker.locate_arriving_files(slot));
-        let saving = run_blocking(move || {
+        let saving = run_blocking(move || -> Result<_> {
             let files = changed.examine(&root.path())?;
             let data = layers::describe(&files.summarise());
             if !files.is_empty() {
@@ -212,7 +212,7 @@ impl Adoptions {
         let root = roots.open(&container).await?;
         let time = jiff::Timestamp::now().strftime("%Y%m%d-%H%M%S%.3f").to_string();
         let kept = roots.locate_metadata(id).join(format!("before-wharf-{time}"));
-        let returning = run_blocking(move || {
+        let returning = run_blocking(move || -> Result<_> {
             if let Some(root) = root {
                 let former = changed.examine(&root.path())?;
                 if !former.summarise().is_empty() {

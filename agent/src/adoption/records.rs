@@ -8,10 +8,8 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use prost::Message;
 use tokio::sync::Mutex;
-use wharf_files::{Durability, if_exists, sync_parent, write_atomically};
+use wharf_files::{Durability, if_exists, run_blocking, sync_parent, write_atomically};
 use wharf_proto::v1::{AdoptedVolume, AdoptionPhase, AdoptionRecord};
-
-use super::run_blocking;
 
 /// Start of each file, with the version of its format. An `AdoptionRecord` follows.
 const HEADER: &[u8] = b"wharf adoption 1\n";
@@ -100,7 +98,7 @@ impl Records {
     pub(super) async fn remove(&self, name: &str) -> Result<()> {
         let mut records = self.records.lock().await;
         let path = self.locate(name);
-        run_blocking(move || {
+        run_blocking(move || -> Result<_> {
             if_exists(fs::remove_file(&path))?;
             Ok(sync_parent(&path)?)
         })
@@ -117,7 +115,7 @@ impl Records {
         let (directory, path) = (self.directory.clone(), self.locate(&record.name));
         ensure!(!self.unreadable.contains(&path), "{} cannot be read: repair or remove it", path.display());
         let content = [HEADER, record.encode_to_vec().as_slice()].concat();
-        let written = run_blocking(move || {
+        let written = run_blocking(move || -> Result<_> {
             if !directory.exists() {
                 DirBuilder::new().mode(0o700).create(&directory)?;
                 sync_parent(&directory)?;

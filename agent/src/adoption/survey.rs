@@ -9,15 +9,16 @@ use serde_json::Value;
 use wharf_adopt::api::{Change, Container, Info, Network, Volumes, Whole};
 use wharf_adopt::layers::{self, OwnDirectory};
 use wharf_adopt::surroundings::Surroundings;
+use wharf_files::run_blocking;
 use wharf_proto::v1::adoption_reply::Reply;
 use wharf_proto::v1::{AdoptionSpace, DockerObject};
 
 use super::containers::HOLDER_LABEL;
 use super::copies::{examine, locate_data};
 use super::docker::{Docker, Inspection};
+use super::machine;
 use super::replies::Replies;
 use super::roots::{self, Roots};
-use super::{machine, run_blocking};
 use crate::error::format_error;
 use crate::worker::{Worker, list_volumes_with_data, measure_room};
 
@@ -35,7 +36,7 @@ pub(super) async fn run(
     let info: Whole<Info> = docker.get("/info").await?;
     let directory = worker.volumes_dir().to_owned();
     let in_docker = Path::new("/").join(&info.docker_root_dir).join("volumes");
-    let space = run_blocking(move || {
+    let space = run_blocking(move || -> Result<_> {
         let volumes = list_volumes_with_data(&directory)?.into_iter().collect();
         Ok(AdoptionSpace { free_bytes: measure_room(&directory, &in_docker)?, volumes })
     });
@@ -147,7 +148,7 @@ pub(super) async fn find_own_directories(
         return without_sizes;
     }
     match roots.open(container).await {
-        Ok(Some(root)) => run_blocking(move || Ok(changed.examine(&root.path())?.summarise()))
+        Ok(Some(root)) => run_blocking(move || anyhow::Ok(changed.examine(&root.path())?.summarise()))
             .await
             .unwrap_or(without_sizes),
         Ok(None) => Vec::new(),
@@ -161,7 +162,9 @@ async fn send_volumes(docker: &Docker, with_sizes: bool, replies: &Replies) -> R
     for volume in listed.volumes {
         let mut object = describe("volume", &volume.json);
         // A volume that cannot be read has no size. Its adoption fails before anything stops.
-        if with_sizes && let Ok(tree) = run_blocking(move || examine(&locate_data(&volume)?)).await {
+        if with_sizes
+            && let Ok(tree) = run_blocking(move || -> Result<_> { examine(&locate_data(&volume)?) }).await
+        {
             object.bytes = tree.bytes;
             object.last_write = tree.last_write;
         }

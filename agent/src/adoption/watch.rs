@@ -9,13 +9,14 @@ use anyhow::Result;
 use reqwest::Method;
 use tokio::time::{sleep, timeout};
 use wharf_adopt::api::ListedContainer;
+use wharf_files::run_blocking;
 use wharf_proto::adoption::{GUESTS_TOPIC, KEPT_FILES_TOPIC, REVIVED_TOPIC, STALLED_TOPIC, VISITS_TOPIC};
 use wharf_proto::v1::{AdoptionPhase, AdoptionRecord};
 
 use super::containers::{self, is_successor, list_in_order};
 use super::docker::{self, Docker, send};
 use super::way_back::is_with_wharf;
-use super::{Adoptions, barriers, guests, run_blocking, swarm};
+use super::{Adoptions, barriers, guests, swarm};
 use crate::error::format_error;
 
 /// Interval at which the agent looks for a Docker, while it has adopted containers.
@@ -47,7 +48,7 @@ impl Adoptions {
     }
 
     async fn follow_events(&self) -> Result<()> {
-        if self.list_watched().await.is_empty() || !run_blocking(|| Ok(docker::is_started())).await? {
+        if self.list_watched().await.is_empty() || !run_blocking(|| anyhow::Ok(docker::is_started())).await? {
             return Ok(());
         }
         let Some(docker) = Docker::find().await? else { return Ok(()) };

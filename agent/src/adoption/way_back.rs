@@ -13,7 +13,7 @@ use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use serde_json::json;
 use tokio::time::sleep;
 use wharf_adopt::api::{Network, Volume, Whole, find_value};
-use wharf_files::sync_parent;
+use wharf_files::{run_blocking, sync_parent};
 use wharf_proto::v1::{AdoptedVolume, AdoptionPhase, AdoptionRecord};
 
 use super::containers::{self, POLL_INTERVAL, is_task, list_in_order};
@@ -22,7 +22,7 @@ use super::docker::{Docker, Inspection, parse};
 use super::records::advance;
 use super::replies::Replies;
 use super::way_in::{find_user, wait_until_unused};
-use super::{Adoptions, barriers, pruned, run_blocking, swarm};
+use super::{Adoptions, barriers, pruned, swarm};
 use crate::error::format_error;
 use crate::network::machine_routes::restore_link_routes;
 
@@ -142,7 +142,7 @@ impl Adoptions {
             docker.get(&path).await?
         };
         let (worker, volume) = (self.worker.clone(), volume.clone());
-        run_blocking(move || {
+        run_blocking(move || -> Result<_> {
             let directory = locate_data(&inspection)?;
             let staging = locate_staging(&directory);
             let need = if fs::metadata(&directory)?.ino() == volume.returning_inode {
@@ -193,7 +193,7 @@ impl Adoptions {
                     volume.target,
                     kept.display()
                 ));
-                run_blocking(move || {
+                run_blocking(move || -> Result<_> {
                     wharf_files::if_exists(fs::rename(&staging, &kept))?;
                     Ok(sync_parent(&kept)?)
                 })

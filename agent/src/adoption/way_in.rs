@@ -10,6 +10,7 @@ use anyhow::{Context, Result, bail, ensure};
 use futures::future::{join, join_all};
 use tokio::time::sleep;
 use wharf_adopt::api::{Container, Info, ListedContainer, MountPoint, Network, Service, Volume, Whole};
+use wharf_files::run_blocking;
 use wharf_proto::adoption::MAX_PLAN_BYTES;
 use wharf_proto::v1::{AdoptedVolume, AdoptionPhase, AdoptionRecord};
 
@@ -19,7 +20,7 @@ use super::docker::{Docker, check_name, parse};
 use super::pruned::is_builtin_network;
 use super::records::advance;
 use super::replies::Replies;
-use super::{Adoptions, barriers, connections, machine, own_files, run_blocking, swarm};
+use super::{Adoptions, barriers, connections, machine, own_files, swarm};
 use crate::error::format_error;
 use crate::volumes::room::make_room_in;
 use crate::worker::list_volumes_with_data;
@@ -69,7 +70,7 @@ impl Adoptions {
     async fn check_volumes(&self, records: &[AdoptionRecord]) -> Result<()> {
         let volumes: Vec<AdoptedVolume> = records.iter().flat_map(|record| record.volumes.clone()).collect();
         let (worker, copies) = (self.worker.clone(), self.copies.clone());
-        run_blocking(move || {
+        run_blocking(move || -> Result<_> {
             let mut taken = list_volumes_with_data(worker.volumes_dir())?;
             let mut bytes = 0_u64;
             let mut returning = Vec::new();
@@ -159,7 +160,7 @@ impl Adoptions {
         if is_safe {
             let transfers: Vec<Transfer> = volumes.iter().map(create_transfer).collect::<Result<_>>()?;
             let orders = transfers.clone();
-            let bytes = run_blocking(move || {
+            let bytes = run_blocking(move || -> Result<_> {
                 orders
                     .iter()
                     .try_fold(0_u64, |sum, order| Ok(sum.saturating_add(examine(&order.source)?.bytes)))
@@ -222,7 +223,7 @@ impl Adoptions {
     ) -> Result<()> {
         let transfer = create_transfer(&volume)?;
         let (worker, order, recorded) = (self.worker.clone(), transfer.clone(), volume.fingerprint.clone());
-        let (source, identity, is_installed) = run_blocking(move || {
+        let (source, identity, is_installed) = run_blocking(move || -> Result<_> {
             // The record is written first, so the agent may have ended before it renamed the copy.
             let is_installed = match worker.find_volume_data(&order.name)? {
                 Some(data) => examine(&data)?.fingerprint == recorded,
@@ -246,7 +247,7 @@ impl Adoptions {
         volume.source_identity = identity;
         self.records.update_volume(project, &volume).await?;
         let worker = self.worker.clone();
-        let installed = run_blocking(move || Ok(worker.install_adopted_copy(copy)?)).await;
+        let installed = run_blocking(move || anyhow::Ok(worker.install_adopted_copy(copy)?)).await;
         installed.with_context(|| format!("cannot create volume {}", volume.target))?;
         replies.note(format!("verified volume {}", volume.target));
         Ok(())

@@ -20,6 +20,7 @@ use wharf_build::exec::{BuildError, BuildSpec, Builder, BuiltImage, CacheExport,
 use wharf_build::graph::{BuildGraph, GraphOptions};
 use wharf_build::ssh::node::SshAgents;
 use wharf_build::wire::{self, BATCH_SIZE, BuildRequest, Decoder, Message};
+use wharf_files::run_blocking;
 use wharf_image::rootfs::file_copy::chunk_writer;
 use wharf_image::{Credentials, Digest, ImageName, Platform, create_temporary_name};
 use wharf_proto::interact::FRAME_DATA_SIZE;
@@ -29,7 +30,7 @@ use wharf_proto::v1::{Cause, Ended, Refusal, client_frame};
 use super::build_progress::{BuildClient, run_build};
 use super::frames::{ClientFrames, FrameSender};
 use super::limits::Limits;
-use super::{InteractionResult, invalid_request, refusal, run_blocking};
+use super::{InteractionResult, invalid_request, refusal};
 
 /// Largest number of platforms of an image. They are built in parallel.
 const MAX_PLATFORMS: usize = 16;
@@ -246,7 +247,7 @@ impl BuildConnection<'_> {
 
         // Validate the lists, and find the digest and size of each file that the node's file store lacks.
         let files = builder.files().clone();
-        let (main, additional, missing) = run_blocking(move || {
+        let (main, additional, missing) = run_blocking(move || -> Result<_, Refusal> {
             let manifest = |entries| ContextManifest::new(entries).map_err(|e| invalid_request(&e));
             let main = manifest(main_entries)?;
             let additional =
@@ -295,7 +296,7 @@ impl BuildConnection<'_> {
                     "a file of the build context is longer than announced",
                 ));
             }
-            incoming = run_blocking(move || {
+            incoming = run_blocking(move || -> Result<_, Refusal> {
                 incoming.write_all(&bytes).map_err(write_error)?;
                 Ok(incoming)
             })
@@ -351,7 +352,7 @@ impl Export<'_> {
                 let content = images.content().clone();
                 let target = &self.built.target;
                 let named: Vec<_> = self.names.iter().map(|name| (name.clone(), target.clone())).collect();
-                let saved = run_blocking(move || {
+                let saved = run_blocking(move || -> Result<_, Refusal> {
                     wharf_image::bundle::save(&content, &named, &mut writer).map_err(precondition_failed)?;
                     writer.flush().map_err(precondition_failed)
                 });

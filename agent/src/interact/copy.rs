@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use wharf_units::CommandLine;
 
 use tonic::Code;
+use wharf_files::run_blocking;
 use wharf_image::rootfs::file_copy::{
     CopyError, CopyPath, CopySource, FileHandle, IdMaps, MountedContent, NameMapping, Ownership, Root,
     TargetKind, chunk_writer, pack, resolve_target, unpack,
@@ -25,7 +26,7 @@ use wharf_runtime::spec::resolve_user;
 
 use super::frames::{ClientFrames, FrameSender};
 use super::inspect::list_mount_points;
-use super::{InteractionResult, TaskHandle, refusal, run_blocking};
+use super::{InteractionResult, TaskHandle, refusal};
 use crate::worker::ContainerRoot;
 
 /// Task or volume with the files of a copy, as messages name it: `task shop/web.1`.
@@ -105,7 +106,7 @@ pub(super) async fn open_file(
 ) -> Result<(FileHandle, Found, ContainerRoot), Refusal> {
     let must_be_dir = path.has_trailing_slash || path.contents_only;
     let opened_path = path.clone();
-    let open = move || {
+    let open = move || -> Result<_, Refusal> {
         let opened = root.directory.open_file(&opened_path.path, follow_link || must_be_dir);
         let opened = opened.map(|file| (describe_file(&root.directory, opened_path, &file), file));
         Ok((opened, root))
@@ -145,7 +146,7 @@ pub(super) async fn send_archive(
     sender: &FrameSender,
 ) -> InteractionResult {
     let (mut writer, chunks) = chunk_writer(FRAME_DATA_SIZE);
-    let packing = run_blocking(move || {
+    let packing = run_blocking(move || -> Result<_, Refusal> {
         let packed = pack(file, &name, &ids, mounts, &mut writer);
         Ok(packed.and_then(|()| writer.flush().map_err(|error| CopyError::Write(error.into()))))
     });
@@ -182,7 +183,7 @@ pub(super) async fn receive_archive(
         contents_only: source.contents,
     });
     let checked_path = path.clone();
-    let (target, ownership, root) = run_blocking(move || {
+    let (target, ownership, root) = run_blocking(move || -> Result<_, Refusal> {
         let ownership = match &*request.user {
             "" if request.keep_owners => Ownership::Archive,
             "" => owner,
@@ -196,7 +197,9 @@ pub(super) async fn receive_archive(
         TargetError::Invalid(path, reason) => place.path_refusal(&path, &reason),
     })?;
     let unpacked = client.receive_input(|archive| {
-        run_blocking(move || Ok(unpack(archive, &root.directory, &directory, &naming, ownership)))
+        run_blocking(move || -> Result<_, Refusal> {
+            Ok(unpack(archive, &root.directory, &directory, &naming, ownership))
+        })
     });
     unpacked.await??.map_err(|error| place.copy_refusal(&error))?;
     Ok(Ended::default())

@@ -12,14 +12,15 @@ use tonic::Code;
 use wharf_build::exec::Builder;
 use wharf_cluster::ids::TaskId;
 use wharf_cluster::model::APPARMOR_DEFAULT;
+use wharf_files::run_blocking;
 use wharf_image::{Images, ImagesError, measure_files};
 use wharf_proto::v1::server_frame::Frame;
-use wharf_proto::v1::{DescribeNode, Ended, NodeDetails};
+use wharf_proto::v1::{DescribeNode, Ended, NodeDetails, Refusal};
 use wharf_runtime::apparmor;
 use wharf_runtime::host::{CgroupMode, HostFacts, is_rootless};
 
 use super::frames::FrameSender;
-use super::{InteractionResult, refusal, run_blocking};
+use super::{InteractionResult, refusal};
 use crate::spec::volume_data_dir;
 use crate::worker::{Worker, list_volumes};
 
@@ -67,7 +68,7 @@ pub(super) async fn describe(
         if let Some(builder) = builder {
             details.tasks = measure_tasks(builder.images()).await.map_err(|error| failed(&error))?;
         }
-        let measured = run_blocking(move || {
+        let measured = run_blocking(move || -> Result<_, Refusal> {
             let volumes = measure_volumes(&volumes_dir).map_err(|error| failed(&error))?;
             Ok((volumes, measure_files(&data_dir.join("build")).map_err(|error| failed(&error))?))
         });

@@ -11,6 +11,7 @@ use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::{TcpSocket, TcpStream};
 use tonic::Code;
 use tonic::codegen::Bytes;
+use wharf_files::run_blocking;
 use wharf_proto::interact::FRAME_DATA_SIZE;
 use wharf_proto::v1::server_frame::Frame;
 use wharf_proto::v1::{EndOfOutput, Ended, PortConnection, Refusal, client_frame};
@@ -18,7 +19,7 @@ use wharf_runtime::api::RuntimeError;
 use wharf_runtime::namespace_thread::run_on_new_thread;
 
 use super::frames::{ClientFrames, FrameSender};
-use super::{InteractionResult, TaskHandle, invalid_request, refusal, run_blocking};
+use super::{InteractionResult, TaskHandle, invalid_request, refusal};
 
 /// Longest wait for the task to accept. A connection inside a namespace only waits if the task's backlog is
 /// full.

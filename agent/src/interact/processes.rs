@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use nix::unistd::{Uid, User};
+use wharf_files::run_blocking;
 use wharf_proto::v1::server_frame::Frame;
-use wharf_proto::v1::{CpuDetails, Ended, InterfaceUsage, Process, Processes, Usage};
+use wharf_proto::v1::{CpuDetails, Ended, InterfaceUsage, Process, Processes, Refusal, Usage};
 use wharf_runtime::api::{InterfaceStats, ProcessInfo, RuntimeError, Stats};
 
 use super::frames::FrameSender;
-use super::{InteractionResult, TaskHandle, run_blocking};
+use super::{InteractionResult, TaskHandle};
 use crate::tasks::task::to_timestamp;
 
 /// Interval at which the used resources are sent.
@@ -21,7 +22,7 @@ pub(super) async fn send_processes(task_handle: &TaskHandle<'_>, sender: &FrameS
     let current = current.map_err(|error| task_handle.to_refusal(error))?;
     // User names may come from a slow directory service, so they are looked up on a blocking thread, and only
     // once for each id.
-    let convert = move || {
+    let convert = move || -> Result<_, Refusal> {
         let mut users = BTreeMap::new();
         let processes = current.into_iter().map(|process| to_message(process, &mut users)).collect();
         Ok(Processes { processes })

@@ -454,13 +454,3 @@ async fn renew_lease(services: Arc<Services>, unit: Arc<Unit>, may_change: bool)
         never = Box::pin(arbiter::ask_arbiter(&services, &unit)) => never,
     }
 }
-
-/// Runs blocking work on another thread. The work continues if the future is dropped. So a caller that holds
-/// `Unit::disk` must not be cancelled, or it would release that lock during the work.
-async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> Result<T> {
-    let (sender, result) = tokio::sync::oneshot::channel();
-    // The box erases the closure's type, so that `spawn_blocking` is compiled only once for all callers.
-    let work: Box<dyn FnOnce() + Send> = Box::new(move || drop(sender.send(work())));
-    drop(tokio::task::spawn_blocking(work));
-    Ok(result.await.context("the agent is stopping")??)
-}

@@ -168,6 +168,12 @@ impl AttemptError {
     }
 }
 
+impl From<wharf_files::Interrupted> for AttemptError {
+    fn from(interrupted: wharf_files::Interrupted) -> Self {
+        AttemptError::permanent(interrupted)
+    }
+}
+
 impl From<wharf_client::Error> for AttemptError {
     fn from(error: wharf_client::Error) -> Self {
         if matches!(error.kind, ErrorKind::Conflict | ErrorKind::Unreachable)
@@ -190,13 +196,6 @@ fn shorten_text(text: &str, max_length: usize) -> String {
         cleaned.push('…');
     }
     cleaned
-}
-
-/// Runs work that reads many files on another thread.
-async fn run_blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, AttemptError> + Send + 'static,
-) -> Result<T, AttemptError> {
-    tokio::task::spawn_blocking(work).await.map_err(AttemptError::permanent)?
 }
 
 /// Returns the current rights of a source in one of its stacks, if they allow deploying it.

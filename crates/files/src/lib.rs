@@ -1,7 +1,9 @@
 //! Atomic writes of small files: a reader sees either the previous content or the new content, never a part
 //! of it. [`descriptors`] sends open files to other processes, [`set_mount_attributes`] changes mounts,
-//! [`mount_table`] lists them, [`clock`] measures leases, and [`if_exists`] accepts a missing file.
+//! [`mount_table`] lists them, [`clock`] measures leases, [`if_exists`] accepts a missing file, and
+//! [`run_blocking`] moves work on files to another thread.
 
+mod blocking;
 #[cfg(target_os = "linux")]
 pub mod clock;
 #[cfg(target_os = "linux")]
@@ -20,6 +22,7 @@ use std::path::{Path, PathBuf};
 use std::process;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+pub use blocking::{Interrupted, run_blocking};
 #[cfg(target_os = "linux")]
 pub use mount_attributes::{make_mounts_read_only, set_mount_attributes};
 

@@ -25,7 +25,7 @@ use super::Storage;
 use super::files::{StagedFile, sync_name};
 use super::layout::{self, CopiedKind};
 use super::manifests::parse_tag;
-use super::objects::{LIST_FAILED, WRITE_FAILED, run_blocking};
+use super::objects::{LIST_FAILED, WRITE_FAILED, access_files};
 use crate::manifest::Manifest;
 
 /// Largest part of an object. Only content has several parts.
@@ -101,7 +101,7 @@ impl Storage {
             file.take(PART_BYTES as u64).read_to_end(&mut bytes)?;
             Ok(Part { modified: metadata.modified()?, bytes: bytes.into() })
         };
-        let part = run_blocking(LIST_FAILED, move || if_exists(read())).await?;
+        let part = access_files(LIST_FAILED, move || if_exists(read())).await?;
         // If the store has disappeared, a missing file must not be reported as a deleted object.
         self.find_replica_file()?;
         Ok(part)
@@ -139,7 +139,7 @@ impl Storage {
             let offset = if kind == CopiedKind::Content { PAST_THE_END } else { 0 };
             let Some(part) = original.read_part(path.as_ref(), offset).await? else {
                 let remove = move || if_exists(fs::remove_file(&file).and_then(|()| sync_name(&file)));
-                run_blocking(WRITE_FAILED, remove).await?;
+                access_files(WRITE_FAILED, remove).await?;
                 return Ok(());
             };
             if let Some((content, digest)) = find_content(kind, &path, &part.bytes) {
@@ -168,7 +168,7 @@ impl Storage {
             staged.write(&part.bytes)?;
             publish(staged, &file, part.modified)
         };
-        Ok(run_blocking(WRITE_FAILED, write).await?)
+        Ok(access_files(WRITE_FAILED, write).await?)
     }
 
     /// Downloads the content of a blob in parts and verifies its digest, unless it exists already.
@@ -180,7 +180,7 @@ impl Storage {
         let target = file.clone();
         let mut hasher = digest.hasher();
         let mut offset = 0;
-        let mut staged = run_blocking(WRITE_FAILED, move || StagedFile::create(target)).await?;
+        let mut staged = access_files(WRITE_FAILED, move || StagedFile::create(target)).await?;
         // If the content disappears meanwhile, garbage collection has deleted it, and the incomplete copy is
         // dropped.
         while let Some(Part { modified, bytes }) = original.read_part(path.as_ref(), offset).await? {
@@ -191,14 +191,14 @@ impl Storage {
                 hasher.update(&bytes);
                 staged.write(&bytes).map(|()| (staged, hasher))
             };
-            (staged, hasher) = run_blocking(WRITE_FAILED, append).await?;
+            (staged, hasher) = access_files(WRITE_FAILED, append).await?;
             if is_last {
                 if hasher.finish() != digest {
                     // No client can use this blob, and it must not keep all other images from being copied.
                     tracing::error!(%path, %digest, "a blob of the primary is corrupt: delete it, and push it again");
                     return Ok(());
                 }
-                return Ok(run_blocking(WRITE_FAILED, move || publish(staged, &file, modified)).await?);
+                return Ok(access_files(WRITE_FAILED, move || publish(staged, &file, modified)).await?);
             }
         }
         Ok(())

@@ -26,7 +26,7 @@ use object_store::path::Path;
 use object_store::{
     GetOptions, GetResult, MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutPayload,
 };
-use wharf_files::if_exists;
+use wharf_files::{if_exists, run_blocking};
 
 use super::files::StagedFile;
 use super::journal::Journal;
@@ -134,10 +134,10 @@ impl Objects {
         };
         // The syncs run in parallel threads, so that the file system can combine them.
         let dependency_files = dependencies.iter().filter_map(|dependency| self.file(dependency));
-        let syncs = dependency_files.map(|file| run_blocking(WRITE_FAILED, move || sync_if_exists(&file)));
-        let (staged, _) = tokio::try_join!(run_blocking(WRITE_FAILED, stage), try_join_all(syncs))?;
+        let syncs = dependency_files.map(|file| access_files(WRITE_FAILED, move || sync_if_exists(&file)));
+        let (staged, _) = tokio::try_join!(access_files(WRITE_FAILED, stage), try_join_all(syncs))?;
         // Only now does the object appear: the temporary file is hard-linked to its path, unless that exists.
-        run_blocking(WRITE_FAILED, move || staged.link_unless_exists()).await
+        access_files(WRITE_FAILED, move || staged.link_unless_exists()).await
     }
 
     /// Creates an object that may be lost in a power failure, unless it exists. Returns whether it was
@@ -253,7 +253,7 @@ impl Objects {
             return Ok(self.list(path).next().await.transpose()?.is_none());
         };
         let directory = root.join::<&str>(path.as_ref());
-        run_blocking(LIST_FAILED, move || {
+        access_files(LIST_FAILED, move || {
             Ok(!walkdir::WalkDir::new(directory).into_iter().flatten().any(|entry| is_object(&entry)))
         })
         .await
@@ -274,7 +274,7 @@ impl Objects {
                 let directory = root.join::<&str>(path.as_ref());
                 let after = after.map(str::to_owned);
                 let cache = Arc::clone(&self.names);
-                run_blocking(LIST_FAILED, move || cache.read(&directory, after.as_deref(), wanted)).await?
+                access_files(LIST_FAILED, move || cache.read(&directory, after.as_deref(), wanted)).await?
             }
             None => {
                 // A bucket lists its objects in byte order.
@@ -329,17 +329,16 @@ fn none_if_missing<T>(result: object_store::Result<T>) -> Result<Option<T>, Stor
     }
 }
 
-/// Beginnings of error messages, for `run_blocking`.
+/// Beginnings of error messages, for `access_files`.
 pub(super) const LIST_FAILED: &str = "cannot list the store";
 pub(super) const WRITE_FAILED: &str = "cannot write to the store";
 
 /// Runs file operations in a blocking thread. `what` is the beginning of the message if they fail.
-pub(super) async fn run_blocking<T: Send + 'static>(
+pub(super) async fn access_files<T: Send + 'static>(
     what: &str,
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<T, StorageError> {
-    let result = tokio::task::spawn_blocking(work).await.unwrap_or_else(|error| Err(error.into()));
-    result.map_err(|cause| StorageError::Io { what: what.into(), cause })
+    run_blocking(work).await.map_err(|cause| StorageError::Io { what: what.into(), cause })
 }
 
 /// Waits until a file and its name are on the disk. Another request may have deleted it.

@@ -16,11 +16,10 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use wharf_cluster::standby::{MAX_ANCESTORS, add_ancestors, name_round};
-use wharf_files::{Durability, if_exists, write_atomically};
+use wharf_files::{Durability, if_exists, run_blocking, write_atomically};
 use wharf_standby::Lineage;
 
 use super::placement::Placement;
-use super::run_blocking;
 use super::store::{Store, is_snapshot_name};
 use super::unit::Unit;
 use crate::tasks::task::now;
@@ -118,7 +117,7 @@ impl Unit {
     /// is evidence, because it may be older than the record. The caller holds `disk`.
     pub(super) async fn note_ancestors(self: &Arc<Self>, names: Vec<String>) -> Result<()> {
         let unit = self.clone();
-        let ancestors = run_blocking(move || {
+        let ancestors = run_blocking(move || -> io::Result<_> {
             let rounds = unit.store.list_rounds()?;
             Ok(names.iter().map(|name| (name.clone(), unit.store.note_ancestors(name, &rounds))).collect())
         })

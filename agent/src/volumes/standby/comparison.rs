@@ -15,12 +15,12 @@ use std::time::Duration;
 use anyhow::{Result, bail, ensure};
 use tokio::time::{Instant, sleep};
 use wharf_cluster::ids::NodeId;
+use wharf_files::run_blocking;
 use wharf_proto::v1::standby_frame::Frame;
 use wharf_proto::v1::{StandbyComparison, StandbyDigest};
 
 use super::digest::{Reading, Scope};
 use super::link::{receive, receive_done, send};
-use super::run_blocking;
 use super::unit::Unit;
 use crate::images::NodeLink;
 
@@ -163,7 +163,7 @@ impl Comparisons {
 
 async fn read_own(unit: &Arc<Unit>, snapshot: &str, scope: Scope) -> Result<Option<Reading>> {
     let (unit, snapshot) = (unit.clone(), snapshot.to_owned());
-    run_blocking(move || unit.store.scan(&snapshot, scope)).await
+    Ok(run_blocking(move || unit.store.scan(&snapshot, scope)).await?)
 }
 
 /// Lets both nodes read a snapshot. Returns `None` while one of them does.

@@ -12,12 +12,13 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use wharf_cluster::ids::TaskId;
 use wharf_cluster::model::StandbyPhase;
+use wharf_files::run_blocking;
 use wharf_standby::{DiskStep, Event, Fact, Observed, Pass, Record, Step, StoreState};
 
 use super::placement::{Placement, TreeCopy, find_unit};
 use super::sender::Rounds;
 use super::unit::{Unit, read_clocks};
-use super::{Claim, POLL_INTERVAL, Services, renew_lease, run_blocking};
+use super::{Claim, POLL_INTERVAL, Services, renew_lease};
 use crate::error::format_error;
 
 /// Time between two passes, unless the record changes.
@@ -68,7 +69,9 @@ pub(super) async fn run(services: Arc<Services>, unit: Arc<Unit>) {
 async fn keep_growing(unit: &Arc<Unit>) -> Infallible {
     loop {
         let blocking_unit = unit.clone();
-        if let Err(error) = run_blocking(move || blocking_unit.store.grow(0)).await {
+        if let Err(error) =
+            run_blocking(move || blocking_unit.store.grow(0)).await.map_err(anyhow::Error::from)
+        {
             tracing::warn!(
                 unit = unit.id,
                 error = format_error(&error),
@@ -113,6 +116,7 @@ impl Duties {
             work(Placement { volumes, markers, store: &unit.store, unit: &unit.id, size_limits })
         })
         .await
+        .map_err(anyhow::Error::from)
     }
 
     async fn run_pass(&mut self, record: &Arc<Record>) -> Result<()> {

@@ -23,13 +23,13 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use tokio::time::sleep;
-use wharf_files::{Durability, if_exists, sync_parent, write_atomically};
+use wharf_files::{Durability, if_exists, run_blocking, sync_parent, write_atomically};
 use wharf_standby::{Fate, FormerCopy, Source, Tending};
 
 use super::placement::{Placement, measure, save_content};
 use super::store::{KEPT, Store, count_spare_bytes, delete, describe_full_disk, run};
 use super::unit::Unit;
-use super::{POLL_INTERVAL, Standbys, run_blocking};
+use super::{POLL_INTERVAL, Standbys};
 use crate::error::format_error;
 use crate::tasks::task::now;
 use crate::volumes::snapshots::{SNAPSHOTS_DIR, Snapshots};
@@ -271,6 +271,7 @@ impl Standbys {
             )
         })
         .await
+        .map_err(anyhow::Error::from)
     }
 
     /// Records that a user has removed a volume, so that its copies in the stores of this node go.

@@ -12,13 +12,14 @@ use anyhow::{Context, Result};
 use tokio::time::timeout;
 use wharf_cluster::model::{CopyRole, VolumeCopy};
 use wharf_cluster::standby::find_former_epoch;
+use wharf_files::run_blocking;
 use wharf_proto::v1::neighbour_api_client::NeighbourApiClient;
 use wharf_proto::v1::{CopyReport, CopyReports, SyncStandbysRequest};
 
 use super::ancestors::read_plain_ancestors;
 use super::store::Store;
 use super::unit::Unit;
-use super::{Services, Standbys, UNITS_DIR, run_blocking};
+use super::{Services, Standbys, UNITS_DIR};
 use crate::error::format_error;
 use crate::tasks::task::now;
 use crate::volumes::snapshots::Snapshots;

@@ -31,12 +31,12 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, ChildStdin};
 use tokio::time::timeout;
 use wharf_cluster::ids::NodeId;
+use wharf_files::run_blocking;
 use wharf_proto::v1::standby_frame::Frame;
 use wharf_runtime::lease::read_clock;
 use wharf_standby::{Arrival, Release};
 
 use super::link::{LinkError, receive, send, send_offer};
-use super::run_blocking;
 use super::store::is_snapshot_name;
 use super::stream::StreamFilter;
 use super::unit::{Unit, read_clocks};
@@ -130,7 +130,7 @@ async fn store_round(
 ) -> Result<()> {
     let blocking_unit = unit.clone();
     // Delete the snapshots of older or failed rounds, and offer `base` only if it really exists.
-    let base = run_blocking(move || {
+    let base = run_blocking(move || -> std::io::Result<_> {
         blocking_unit.store.keep_only(base.as_deref())?;
         Ok(base.filter(|name| blocking_unit.store.has_snapshot(name)))
     })
@@ -169,7 +169,7 @@ async fn receive_snapshot(
     let has_failed = received.is_err();
     let blocking_unit = unit.clone();
     let name = name.to_owned();
-    let has_snapshot = run_blocking(move || {
+    let has_snapshot = run_blocking(move || -> std::io::Result<_> {
         let store = &blocking_unit.store;
         if has_failed {
             // The next round, or the tasks after a failover, may need the space.

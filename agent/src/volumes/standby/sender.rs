@@ -29,16 +29,17 @@ use futures::StreamExt;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::io::ReaderStream;
 use wharf_cluster::model::DataId;
+use wharf_files::run_blocking;
 use wharf_proto::v1::standby_frame::Frame;
 use wharf_runtime::lease::read_clock;
 use wharf_standby::{Record, RoundBase};
 
+use super::Services;
 use super::comparison::Comparisons;
 use super::fallback::StreamFailures;
 use super::link::{Offer, WriterLink, receive, receive_done, receive_offer, send};
 use super::store::Store;
 use super::unit::Unit;
-use super::{Services, run_blocking};
 use crate::error::format_error;
 use crate::images::NodeLink;
 use crate::volumes::points;

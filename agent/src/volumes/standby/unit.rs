@@ -21,14 +21,14 @@ use anyhow::{Context, Result, bail, ensure};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use wharf_cluster::standby::LEASE;
-use wharf_files::{if_exists, sync_parent};
+use wharf_files::{if_exists, run_blocking, sync_parent};
 use wharf_proto::v1::StandbyReport;
 use wharf_runtime::lease::{read_clock, read_deadline, write_deadline};
 use wharf_standby::{Clocks, Record, Removal, Status, Write};
 
+use super::UNITS_DIR;
 use super::record_file::{read_record, write_record};
 use super::store::{Store, delete};
-use super::{UNITS_DIR, run_blocking};
 use crate::error::format_error;
 use crate::tasks::task::now;
 
@@ -137,7 +137,7 @@ impl Unit {
         match write {
             Write::Keep(source, key) => {
                 let unit = self.clone();
-                run_blocking(move || unit.store.keep(&source, &key)).await
+                Ok(run_blocking(move || unit.store.keep(&source, &key)).await?)
             }
             Write::Record(change) => self.change(|record| change.apply(record, &self.status.lock())).await,
         }
@@ -259,7 +259,7 @@ impl Unit {
             }
             return Ok(false);
         }
-        run_blocking(move || {
+        run_blocking(move || -> io::Result<_> {
             unit.store.destroy()?;
             delete(unit.store.directory())?;
             if_exists(fs::remove_file(&unit.lease.lock().path)).map(drop)

@@ -17,12 +17,12 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
 use wharf_cluster::model::{ContainerSpec, TaskState};
+use wharf_files::run_blocking;
 use wharf_image::load_changed_files;
 use wharf_image::rootfs::file_copy::IdMaps;
 use wharf_runtime::checkpoint::Restore;
 
 use super::{IMAGE_ID, MOVED_AWAY, SAVED_TASK, SavedTask, read_json, write_json};
-use crate::blocking::run_blocking_io;
 use crate::error::format_error;
 use crate::tasks::next_step::{ObservedContainer, ProgramGoal};
 use crate::tasks::task::{Status, TaskAssignment, to_timestamp};
@@ -139,7 +139,7 @@ impl Runner {
         let rootfs = worker.components.images.prepare(id, &image, /* user_namespace */ None).await?;
         let checkpoint_dir = directory.clone();
         let loaded =
-            run_blocking_io(move || load_changed_files(&checkpoint_dir, &rootfs, &IdMaps::default())).await;
+            run_blocking(move || load_changed_files(&checkpoint_dir, &rootfs, &IdMaps::default())).await;
         loaded.context("cannot apply its changed files")?;
         // The volumes of an abandoned move are deleted, and `prepare_container` would create them again.
         ensure!(self.should_run(), ENDED);

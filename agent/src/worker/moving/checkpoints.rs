@@ -11,10 +11,10 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
 use wharf_cluster::ids::TaskId;
+use wharf_files::run_blocking;
 use wharf_runtime::checkpoint::Connections;
 
 use super::parts::{create_checkpoint_dir, sync_file_system};
-use crate::blocking::run_blocking_io;
 use crate::worker::requests::ContainerRequest;
 use crate::worker::storage::remove_dir;
 use crate::worker::{RequestError, StartOutcome, Worker};
@@ -85,7 +85,7 @@ impl Worker {
         }
         // The checkpoint is made durable before the program is killed, because it is all that remains of the
         // program.
-        run_blocking_io(move || {
+        run_blocking(move || -> std::io::Result<_> {
             sync_file_system(&incomplete)?;
             fs::rename(&incomplete, &complete)?;
             sync_file_system(&complete)

@@ -16,6 +16,7 @@ use anyhow::{Context, Result, bail, ensure};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 use wharf_cluster::ids::TaskId;
+use wharf_files::run_blocking;
 use wharf_image::rootfs::file_copy::IdMaps;
 use wharf_image::save_changed_files;
 use wharf_proto::v1::Generation;
@@ -23,7 +24,6 @@ use wharf_runtime::api::RuntimeError;
 use wharf_runtime::checkpoint::Connections;
 
 use super::{IMAGE_ID, MoveClaim, SAVED_TASK, SavedTask, page_stream, parts, read_json, write_json};
-use crate::blocking::run_blocking_io;
 use crate::error::format_error;
 use crate::network::moving::ServiceConnection;
 use crate::worker::Worker;
@@ -186,8 +186,7 @@ impl Worker {
         let rootfs = self.prepared(task).context("the container does not run")?.container.rootfs;
         let changes = self.components.images.list_changes(task).await?;
         let saved =
-            run_blocking_io(move || save_changed_files(&rootfs, &IdMaps::default(), &changes, &directory))
-                .await;
+            run_blocking(move || save_changed_files(&rootfs, &IdMaps::default(), &changes, &directory)).await;
         saved.context("cannot save its changed files")
     }
 

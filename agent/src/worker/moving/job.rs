@@ -26,6 +26,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Streaming;
 use wharf_cluster::ids::TaskId;
+use wharf_files::run_blocking;
 use wharf_proto::v1::stream_data::Data;
 use wharf_proto::v1::task_move_step::Step as MoveStep;
 use wharf_proto::v1::volume_step::Step;
@@ -35,7 +36,6 @@ use super::page_stream::FirstPages;
 use super::parts::{FULL_CHECKPOINT, Parts, create_private_dir, sync_file_system};
 use super::warm_memory::WarmMemory;
 use super::{CLEANUP_TIMEOUT, MoveClaim, pages};
-use crate::blocking::run_blocking_io;
 use crate::error::format_error;
 use crate::volumes::room::make_room_in;
 use crate::worker::requests::{ArrivalStep, ContainerRequest};
@@ -217,7 +217,7 @@ impl Job {
     /// pause, so the memory for the restore is warmed at the same time.
     async fn sync_part(&mut self) -> Result<()> {
         let size = self.parts.lock().first_checkpoint_size.take();
-        let warming = run_blocking_io(move || size.map(WarmMemory::allocate).transpose());
+        let warming = run_blocking(move || size.map(WarmMemory::allocate).transpose());
         let (synced, warmed) = tokio::join!(self.use_parts(|parts| parts.sync()), warming);
         // A failure is ignored: without this memory, the restore only takes longer.
         if let Ok(Some(memory)) = warmed {
@@ -236,13 +236,13 @@ impl Job {
         let size = worker.components.runtime.stats(&task.to_string()).await?.memory;
         // Room for both checkpoints is made before the pauses. Each save checks what it needs itself.
         let (volumes, target) = (worker.volumes_dir().to_owned(), directory.clone());
-        let _ = run_blocking_io(move || make_room_in(&volumes, &target, size.saturating_mul(2))).await;
-        let _ = run_blocking_io(move || WarmMemory::allocate(size).map(drop)).await;
+        let _ = run_blocking(move || make_room_in(&volumes, &target, size.saturating_mul(2))).await;
+        let _ = run_blocking(move || WarmMemory::allocate(size).map(drop)).await;
         // This hold has no move number, because the container continues whatever the outcome of the move.
         worker.hold(task, /* number */ None).await?;
         worker.save_for_move(task, &directory).await?;
         worker.end_hold(task).await;
-        self.first = Some(run_blocking_io(move || FirstPages::read(&directory)).await?);
+        self.first = Some(run_blocking(move || FirstPages::read(&directory)).await?);
         Ok(())
     }
 
@@ -260,11 +260,10 @@ impl Job {
             self.worker.save_files(self.task, last_dir.clone())
         );
         // An error of a pipe is returned first, because it is the cause if CRIU has failed, too.
-        let streamed = run_blocking_io(move || pipes.finish()).await?;
+        let streamed = run_blocking(move || pipes.finish()).await?;
         memory_saved?;
         files_saved?;
-        Ok(run_blocking_io(move || pages::omit_unchanged(&full_dir, streamed, &first_pages, &last_dir))
-            .await?)
+        Ok(run_blocking(move || pages::omit_unchanged(&full_dir, streamed, &first_pages, &last_dir)).await?)
     }
 
     /// Waits until the task's assignment has a move, with this number if one is given.
@@ -287,7 +286,7 @@ impl Job {
     /// Writes the file systems with the task's anonymous volumes and checkpoints to the disk.
     async fn sync(&self) -> Result<()> {
         let directories = [self.find_part(TaskPart::OwnVolumes), self.worker.moves_dir()];
-        Ok(run_blocking_io(move || directories.iter().try_for_each(|directory| sync_file_system(directory)))
+        Ok(run_blocking(move || directories.iter().try_for_each(|directory| sync_file_system(directory)))
             .await?)
     }
 
@@ -301,7 +300,7 @@ impl Job {
         work: impl FnOnce(&mut Parts) -> io::Result<T> + Send + 'static,
     ) -> Result<T> {
         let parts = self.parts.clone();
-        Ok(run_blocking_io(move || work(&mut parts.lock())).await?)
+        Ok(run_blocking(move || work(&mut parts.lock())).await?)
     }
 
     /// Cleans up after the job, whether it has succeeded or not.

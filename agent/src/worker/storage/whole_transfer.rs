@@ -13,6 +13,7 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use tokio::sync::{mpsc, oneshot};
 use tonic::Streaming;
 use tonic::codegen::Bytes;
+use wharf_files::run_blocking;
 use wharf_image::rootfs::file_copy::{
     FileHandle, NameMapping, Ownership, Root, chunk_reader, chunk_writer, fingerprint_tree, measure_tree,
     pack_exactly, unpack,
@@ -23,7 +24,6 @@ use wharf_proto::v1::{StreamData, VolumeContent, VolumeIn, VolumeOut};
 
 use super::named_volumes::{IncomingVolume, is_volume_name};
 use super::volume_transfer::stream_data;
-use crate::blocking::run_blocking;
 use crate::spec::volume_data_dir;
 use crate::volumes::snapshots::Snapshots;
 use crate::worker::Worker;
@@ -40,7 +40,7 @@ impl Worker {
         let directory = volume_data_dir(&self.components.node_config.volumes_dir, &request.name);
         let measured_dir = directory.clone();
         let snapshots = Snapshots::of(self.volumes_dir(), &request.name);
-        let size = run_blocking(move || {
+        let size = run_blocking(move || -> Result<_> {
             snapshots.check_movable()?;
             // A volume that was never used has no directory.
             let mut builder = std::fs::DirBuilder::new();
@@ -56,7 +56,7 @@ impl Worker {
         let packed_dir = directory.clone();
         let hashed_dir = directory;
         // The archive has the same structure as the directory of a volume on a node: the data is in `_data`.
-        let packing = run_blocking(move || {
+        let packing = run_blocking(move || -> Result<_> {
             pack_exactly(open_volume(&packed_dir)?, Path::new("_data"), &mut writer)?;
             Ok(writer.flush()?)
         });
@@ -70,7 +70,7 @@ impl Worker {
         };
         // The volume is sent and hashed in parallel, so that the two share the page cache, and the disk is
         // read only once.
-        let hashing = run_blocking(move || Ok(fingerprint_tree(open_volume(&hashed_dir)?)?));
+        let hashing = run_blocking(move || anyhow::Ok(fingerprint_tree(open_volume(&hashed_dir)?)?));
         let (packed, (), digest) = tokio::join!(packing, sending, hashing);
         // The three run concurrently, so their errors are checked only when all have ended.
         packed?;
@@ -92,7 +92,7 @@ impl Worker {
         let (expected_sender, expected) = oneshot::channel::<VolumeContent>();
         // This closure completes the volume or removes it, even if the future is dropped. `request.number`
         // identifies the move.
-        let mut receiving = std::pin::pin!(run_blocking(move || {
+        let mut receiving = std::pin::pin!(run_blocking(move || -> Result<_> {
             let incoming = IncomingVolume::create(&volumes, &request.name)
                 .context("cannot create a directory for the volume")?;
             let root = Root::open_directory(incoming.directory())?;

@@ -19,7 +19,6 @@ use super::{
     AttemptError,
     parser::{find_base_image, list_used_images},
     project::{Checkout, MAX_POINTER_BYTES, refuse_pointer},
-    run_blocking,
     shares::Share,
 };
 use wharf_build::{
@@ -42,6 +41,7 @@ use wharf_cluster::{
     state::State,
 };
 use wharf_compose::{Build, BuildContext, BuildNetwork, Project, convert::read_content};
+use wharf_files::run_blocking;
 use wharf_identity::VaultKey;
 use wharf_proto::{
     interact::FRAME_DATA_SIZE,

@@ -19,12 +19,13 @@ use walkdir::WalkDir;
 use super::{
     AttemptError,
     git::{Git, Repository, Server},
-    run_blocking, shorten_text,
+    shorten_text,
 };
 use wharf_cluster::{
     model::{Commit, SourceSecret},
     sources::Remote,
 };
+use wharf_files::run_blocking;
 
 /// Longest time of one command.
 const TIMEOUT: Duration = Duration::from_secs(10 * 60);
@@ -49,7 +50,7 @@ pub(super) async fn check_out(git: &Git, commit: &mut Commit) -> Result<PathBuf,
         files = download_project(git, commit) => files?,
         error = watch_size(git.home.path()) => return Err(error),
     };
-    run_blocking(move || {
+    run_blocking(move || -> Result<_, AttemptError> {
         reset_modes(&files).map_err(AttemptError::transient)?;
         Ok(files)
     })
@@ -77,7 +78,9 @@ async fn download_project(git: &Git, commit: &mut Commit) -> Result<PathBuf, Att
     let directory = repository.files.join(&spec.directory);
     let settings_name_parent =
         spec.files.iter().chain(&spec.env_files).any(|file| has_parent_path(file.as_bytes()));
-    if settings_name_parent || run_blocking(move || Ok(may_need_rest(&directory))).await? {
+    if settings_name_parent
+        || run_blocking(move || -> Result<_, AttemptError> { Ok(may_need_rest(&directory)) }).await?
+    {
         select_files(&repository, "")?;
         git.run(&server, Some(&repository), &["read-tree", "-mu", "HEAD"], TIMEOUT).await?;
         download_submodules(git, &server, &repository, &mut submodule_count).await?;
@@ -323,7 +326,7 @@ fn reset_modes(files: &Path) -> io::Result<()> {
 async fn watch_size(directory: &Path) -> AttemptError {
     loop {
         let directory = directory.to_owned();
-        let checked = run_blocking(move || {
+        let checked = run_blocking(move || -> Result<_, AttemptError> {
             let sizes =
                 WalkDir::new(&directory).into_iter().flatten().filter_map(|entry| entry.metadata().ok());
             if sizes.map(|found| found.len().max(BLOCK_BYTES)).sum::<u64>() > MAX_BYTES {

@@ -10,10 +10,11 @@ use prost::Message;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
-use super::{AttemptError, project::ProjectRequest, run_blocking};
+use super::{AttemptError, project::ProjectRequest};
 use wharf_build::wire::BuildRequest;
 use wharf_client::apply::Stack;
 use wharf_console::parser_process::{MAX_MEMORY_BYTES, MAX_STACK_BYTES, TIMEOUT, answer_parent, ask_child};
+use wharf_files::run_blocking;
 
 /// Subcommand with which the controller's program runs [`run_source_parser`].
 pub(crate) const PARSER_COMMAND: &str = "parse-commit";

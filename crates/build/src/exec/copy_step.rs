@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
+use wharf_files::run_blocking;
 use wharf_image::Digest;
 
 use super::download_network::DownloadNetwork;
@@ -20,7 +21,7 @@ use super::fetch::Fetcher;
 use super::git::{Checkout, Repository};
 use super::job::BuildState;
 use super::owners;
-use super::stage::{EarlierLayers, StageBuild, StepResult, run_blocking};
+use super::stage::{EarlierLayers, StageBuild, StepResult};
 use super::temporary_rootfs::TemporaryRootFs;
 use crate::copy::root::{TargetRoot, WriteOptions};
 use crate::copy::{Selection, TargetFile, TargetFiles, add_source};
@@ -101,7 +102,7 @@ pub(super) async fn execute_copy(stage: &StageBuild, copy: &CopyStep) -> Result<
     };
     // Key 3: the selected files themselves.
     let selecting_task = task.clone();
-    let (target_files, files_key) = run_blocking(move || {
+    let (target_files, files_key) = run_blocking(move || -> Result<_> {
         let copy = &selecting_task.copy;
         let target_files = selecting_task.select_files(copy.into_directory)?;
         let keep_owner = copy.chown.is_none();

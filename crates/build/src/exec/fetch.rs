@@ -11,10 +11,10 @@ use std::time::UNIX_EPOCH;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use futures::StreamExt;
 use parking_lot::Mutex;
+use wharf_files::run_blocking;
 use wharf_image::Digest;
 use wharf_tls::http::{find_cause, prepare_client};
 
-use super::stage::run_blocking;
 use crate::context::store::FileStore;
 
 /// Largest size of a downloaded file in bytes.
@@ -106,7 +106,7 @@ impl Fetcher {
 async fn find_stored_mtime(store: &FileStore, digest: Digest, url: &str) -> Result<Option<i64>> {
     let mtime_path = time_path(store, &digest, url);
     let store = store.clone();
-    run_blocking(move || {
+    run_blocking(move || -> Result<_> {
         if !store.contains_intact(&digest) {
             return Ok(None);
         }

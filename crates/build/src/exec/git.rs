@@ -13,11 +13,11 @@ use anyhow::{Context, Result, anyhow};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use tokio::process::Command;
+use wharf_files::run_blocking;
 use wharf_image::TempDirectory;
 
 use super::download_network::DownloadNetwork;
 use super::job::BuildState;
-use super::stage::run_blocking;
 use crate::git::{GitSource, is_commit_id};
 use crate::graph::PROXIES;
 use crate::keys::CacheKey;
@@ -125,7 +125,7 @@ impl Repository {
         let repository = directory.path().to_owned();
         let path = self.source.directory.clone();
         let remote = self.source.public_remote();
-        let root = run_blocking(move || {
+        let root = run_blocking(move || -> Result<_> {
             // The source can name a subdirectory. `FileTree` resolves it so that symbolic links cannot lead
             // out of the repository.
             let found = FileTree::Directory(repository.clone()).resolve(&path)?;

@@ -15,10 +15,11 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use tokio::sync::OwnedMutexGuard;
+use wharf_files::run_blocking;
 use wharf_image::{Digest, TempDirectory};
 
 use super::cache_mounts::CacheLease;
-use super::stage::{StageBuild, run_blocking};
+use super::stage::StageBuild;
 use super::temporary_rootfs::TemporaryRootFs;
 use super::{ContainerMount, MountSource};
 use crate::copy::root::{TargetRoot, WriteOptions};
@@ -86,7 +87,7 @@ async fn hash_context_files(stage: &StageBuild, origin: &Origin, source: &str) -
     let state = stage.state.clone();
     let origin = origin.clone();
     let source = source.to_owned();
-    run_blocking(move || {
+    run_blocking(move || -> Result<_> {
         let tree = state.context_files(&origin);
         let mut files_key = CacheKey::new("bind");
         // The owners are included (`true`), because the command sees them.
@@ -190,7 +191,7 @@ impl PreparedMounts {
         let state = stage.state.clone();
         let origin = origin.clone();
         let source = source.to_owned();
-        run_blocking(move || {
+        run_blocking(move || -> Result<_> {
             let tree = state.context_files(&origin);
             let target_files = select_files(&tree, &source)?;
             let is_file =
@@ -270,7 +271,7 @@ impl PreparedMounts {
         let cache_path = path.to_owned();
         let state = stage.state.clone();
         let origin = origin.clone();
-        run_blocking(move || {
+        run_blocking(move || -> Result<_> {
             if has_initial_content {
                 let tree = match source_rootfs {
                     Some(rootfs) => FileTree::Directory(rootfs),

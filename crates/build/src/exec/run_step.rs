@@ -4,12 +4,13 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
+use wharf_files::run_blocking;
 
 use super::emulation::{EMULATORS_DIRECTORY, check_platform};
 use super::job::{BuildState, RunningStep};
 use super::mount_points::{MountPoints, TargetKind};
 use super::run_mounts::{self, PreparedMounts};
-use super::stage::{EarlierLayers, StageBuild, StepResult, run_blocking};
+use super::stage::{EarlierLayers, StageBuild, StepResult};
 use super::{Container, ContainerMount, MountSource, NAME_PREFIX};
 use crate::dockerfile::RunNetwork;
 use crate::graph::evaluate::RunStep;
@@ -91,7 +92,7 @@ async fn run_container(
     }
     let targets = list_mount_targets(&mounts);
     let root = rootfs.to_owned();
-    let mount_points = run_blocking(move || Ok(MountPoints::create(&root, &targets)?)).await?;
+    let mount_points = run_blocking(move || anyhow::Ok(MountPoints::create(&root, &targets)?)).await?;
     let env = list_environment(step, &prepared);
     let container = Container {
         id: format!("{NAME_PREFIX}{:016x}", fastrand::u64(..)),
@@ -110,7 +111,7 @@ async fn run_container(
     // The sources of the mounts had to exist until the end of the command.
     drop(prepared);
     // Empty mount points that were created for this command must not become part of the image.
-    run_blocking(move || Ok(mount_points.remove_unused()?)).await?;
+    run_blocking(move || anyhow::Ok(mount_points.remove_unused()?)).await?;
     match code {
         0 => Ok(()),
         code => Err(CommandFailed(code).into()),

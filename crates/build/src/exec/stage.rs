@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
 use tokio::sync::Mutex;
+use wharf_files::run_blocking;
 use wharf_image::formats::config::{History, next_chain_id};
 use wharf_image::registry::RegistryError;
 use wharf_image::{CreatedLayer, Digest, ImageName, PullError};
@@ -339,11 +340,4 @@ impl StageBuild {
         })
         .await
     }
-}
-
-/// Runs a blocking function on a separate thread.
-pub(super) async fn run_blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T> + Send + 'static,
-) -> Result<T> {
-    tokio::task::spawn_blocking(work).await?
 }

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use serde::Deserialize;
 use thiserror::Error;
+use wharf_files::run_blocking;
 
 use crate::distribution::progress::{LayerPhase, Listeners, Progress, ProgressEvent};
 use crate::formats::digest::Digest;
@@ -43,6 +44,12 @@ pub enum TransferError {
     /// A worker thread exited early.
     #[error("the transfer was interrupted")]
     Stopped,
+}
+
+impl From<wharf_files::Interrupted> for TransferError {
+    fn from(_: wharf_files::Interrupted) -> Self {
+        TransferError::Stopped
+    }
 }
 
 impl From<FetchError> for TransferError {
@@ -169,7 +176,10 @@ impl Transfer {
         futures::stream::iter(transfers).buffer_unordered(MAX_PARALLEL_BLOBS).try_collect::<()>().await?;
         for manifest in manifests {
             let content = self.content.clone();
-            run_blocking(move || content.insert_as(&manifest.descriptor.digest, &manifest.bytes)).await?;
+            run_blocking(move || {
+                content.insert_as(&manifest.descriptor.digest, &manifest.bytes).map_err(TransferError::from)
+            })
+            .await?;
         }
         Ok(top)
     }
@@ -261,7 +271,7 @@ impl Transfer {
     async fn read_manifest(&self, descriptor: &Descriptor) -> Result<RawManifest, TransferError> {
         let content = self.content.clone();
         let descriptor = descriptor.clone();
-        run_blocking(move || {
+        run_blocking(move || -> Result<_, TransferError> {
             let bytes = content.read(&descriptor.digest, MAX_DOCUMENT_SIZE)?.into();
             Ok(RawManifest { descriptor, bytes })
         })
@@ -308,14 +318,14 @@ impl Transfer {
         self.upload_blob(to, blob).await?;
         // The blob was only stored temporarily.
         let content = self.content.clone();
-        run_blocking(move || content.remove(&digest)).await.map(drop)
+        run_blocking(move || content.remove(&digest).map_err(TransferError::from)).await.map(drop)
     }
 
     async fn fetch_blob(&self, from: RegistryImage<'_>, blob: &Descriptor) -> Result<(), TransferError> {
         let digest = blob.digest;
         let size = blob.size;
         let content = self.content.clone();
-        if run_blocking(move || content.size(&digest)).await? == Some(size) {
+        if run_blocking(move || content.size(&digest).map_err(TransferError::from)).await? == Some(size) {
             self.listeners.layer(digest, LayerPhase::AlreadyPresent, size, size);
             return Ok(());
         }
@@ -331,7 +341,7 @@ impl Transfer {
             return Ok(());
         }
         let content = self.content.clone();
-        if run_blocking(move || content.size(&digest)).await? != Some(size) {
+        if run_blocking(move || content.size(&digest).map_err(TransferError::from)).await? != Some(size) {
             return Err(ContentError::NotFound(digest).into());
         }
         let source = BlobSource { path: self.content.path(&digest), size, digest };
@@ -354,14 +364,4 @@ fn collect_blobs(name: &ImageName, manifests: &[RawManifest]) -> Result<Vec<Desc
             .extend(references.layers.into_iter().chain(references.config).filter(|b| seen.insert(b.digest)));
     }
     Ok(blobs)
-}
-
-/// Runs work of the content store on a separate thread.
-async fn run_blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, ContentError> + Send + 'static,
-) -> Result<T, TransferError> {
-    match tokio::task::spawn_blocking(work).await {
-        Ok(done) => Ok(done?),
-        Err(_) => Err(TransferError::Stopped),
-    }
 }
