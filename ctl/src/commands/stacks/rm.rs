@@ -57,7 +57,6 @@ pub(crate) async fn remove(client: &Client, args: Rm, wait_timeout: Duration) ->
     let mut volumes_to_delete =
         Vec::from_iter(volumes_by_target.iter().flat_map(|volumes| volumes.deleted.iter().cloned()));
     let emptied_stacks = if args.volumes { &stacks[..] } else { &[] };
-    let earlier_volumes = list_volumes(client, emptied_stacks).await?;
     if args.volumes {
         losses::report_stack_data(client, &stacks, &volumes_to_delete, args.erase).await?;
     } else {
@@ -95,9 +94,10 @@ pub(crate) async fn remove(client: &Client, args: Rm, wait_timeout: Duration) ->
         print_line(&format!("removed {}{kept}", target.name))?;
     }
     // A path that only an image declares becomes a volume with its first write, which may be part of the
-    // stop.
-    volumes_to_delete
-        .extend(list_volumes(client, emptied_stacks).await?.difference(&earlier_volumes).cloned());
+    // stop. The lists from before the question decide what is new, so that no volume falls between two lists.
+    let mut new_volumes = list_volumes(client, emptied_stacks).await?;
+    new_volumes.retain(|name| !volumes_by_target.iter().any(|volumes| volumes.contains(name)));
+    volumes_to_delete.extend(new_volumes);
     if volumes_to_delete.is_empty() {
         return Ok(());
     }
@@ -125,6 +125,13 @@ async fn resolve_targets(client: &Client, words: &[String]) -> Result<Vec<Remova
 struct StackVolumes {
     deleted: Vec<String>,
     kept: Vec<String>,
+    external: Vec<String>,
+}
+
+impl StackVolumes {
+    fn contains(&self, name: &str) -> bool {
+        self.deleted.iter().chain(&self.kept).chain(&self.external).any(|listed| listed == name)
+    }
 }
 
 /// Returns the volumes that belong to a stack. External volumes do not belong to it, even if the stack was
@@ -149,10 +156,12 @@ async fn sort_volumes(client: &Client, stack: &str, deletes_data: bool) -> Resul
     let is_present = |volume: &Volume| find_spec(&volume.name).is_some() || volume.used_by.iter().any(is_own);
     let mut sorted = StackVolumes::default();
     for volume in into_volumes(client.get(&request(Kind::Volume)).await?) {
-        if !find_spec(&volume.name).is_some_and(|spec| spec.external) {
-            let list =
-                if deletes_data && is_present(&volume) { &mut sorted.deleted } else { &mut sorted.kept };
-            list.push(volume.name);
+        if find_spec(&volume.name).is_some_and(|spec| spec.external) {
+            sorted.external.push(volume.name);
+        } else if deletes_data && is_present(&volume) {
+            sorted.deleted.push(volume.name);
+        } else {
+            sorted.kept.push(volume.name);
         }
     }
     if deletes_data {
