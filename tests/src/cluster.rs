@@ -14,12 +14,14 @@ use crate::{
     host::{Host, Switch},
     process::Process,
     run_directory::RunDirectory,
+    slow_link::SlowLink,
     volatile_disk::VolatileDisk,
     wait::{wait_for, wait_until},
 };
 use nix::mount::{MsFlags, mount};
 use std::{
     fs,
+    net::SocketAddr,
     path::{Path, PathBuf},
     sync::Mutex,
 };
@@ -55,6 +57,8 @@ pub struct Options {
     /// True if the cluster's files are on the machine's disk. Otherwise they are in memory, where syncs are
     /// fast, and the machine's disk usage has no effect on the cluster.
     pub has_real_disk: bool,
+    /// True if the client's host has a round trip of 30 ms to the controllers and the registry.
+    pub has_slow_link: bool,
 }
 
 impl Options {
@@ -68,6 +72,12 @@ impl Options {
     #[must_use]
     pub fn with_real_disk() -> Self {
         Options { has_real_disk: true, ..Options::default() }
+    }
+
+    /// Returns the options for a test of streams, such as those of `exec`, `cp`, logs and builds.
+    #[must_use]
+    pub fn with_slow_link() -> Self {
+        Options { has_slow_link: true, ..Options::default() }
     }
 
     /// Returns the options of a cluster in production: real timeouts and a real disk. Benchmarks need them.
@@ -91,6 +101,7 @@ impl Default for Options {
             controller_disk_size: None,
             has_real_timeouts: false,
             has_real_disk: false,
+            has_slow_link: false,
         }
     }
 }
@@ -116,6 +127,7 @@ pub struct Cluster {
     options: Options,
     /// Host from which the tests run `wharf`.
     client: Host,
+    slow_link: Option<SlowLink>,
     reader: reader::Reader,
     controllers: Vec<Member>,
     registry: Member,
@@ -170,6 +182,7 @@ impl Cluster {
             run: RunDirectory::create(),
             bin,
             client: switch.add_host("client", 2),
+            slow_link: None,
             controllers: (1..=options.controllers).map(|n| member(format!("c{n}"), 10 + n)).collect(),
             registry: member("registry".to_owned(), 20),
             agents: (1..=options.agents).map(|n| member(format!("a{n}"), 30 + n)).collect(),
@@ -180,7 +193,19 @@ impl Cluster {
             allowed_errors: Mutex::default(),
         };
         cluster.start_members();
+        if cluster.options.has_slow_link {
+            cluster.slow_link = Some(SlowLink::start(&cluster.client, cluster.list_servers()));
+        }
         cluster
+    }
+
+    /// Returns the addresses to which clients connect.
+    fn list_servers(&self) -> Vec<SocketAddr> {
+        let of_controllers = self.controllers.iter().flat_map(|controller| {
+            [7400, 2376, 7480].map(|port| format!("{}:{port}", controller.host.address))
+        });
+        let all = of_controllers.chain([self.registry_address()]);
+        all.map(|address| address.parse().expect("the hosts have IPv4 addresses")).collect()
     }
 
     /// Starts all programs, one role after the other.

@@ -81,18 +81,9 @@ impl Cluster {
         self.create_docker_client(&format!("docker-{context}"), &[context])
     }
 
-    /// Returns a client that reaches the cluster's endpoint at another address.
-    ///
-    /// # Panics
-    /// As [`Cluster::docker`].
-    #[must_use]
-    pub fn docker_at(&self, address: &str) -> Docker<'_> {
-        self.create_docker_client("docker-elsewhere", &["--host", address])
-    }
-
-    fn create_docker_client(&self, directory: &str, options: &[&str]) -> Docker<'_> {
+    fn create_docker_client(&self, directory: &str, context: &[&str]) -> Docker<'_> {
         let config = self.docker_config(directory);
-        let mut create = self.client_command(&[&["context", "docker", "--as", "cluster"], options].concat());
+        let mut create = self.client_command(&[&["context", "docker", "--as", "cluster"], context].concat());
         let created = create.env("DOCKER_CONFIG", &config).output().expect("nsenter can be run");
         assert!(created.status.success(), "{}", text(&created.stderr));
         // `wharf` prints the variables for other clients.

@@ -180,7 +180,7 @@ impl Host {
         self.nft("add table inet faults\ndelete table inet faults\n");
     }
 
-    fn nft(&self, rules: &str) {
+    pub(crate) fn nft(&self, rules: &str) {
         let output = self.command("nft").arg(rules).output().expect("nft can be run (package nftables)");
         assert!(output.status.success(), "nft {rules}: {}", String::from_utf8_lossy(&output.stderr));
     }

@@ -67,7 +67,6 @@ pub use run_directory::RunDirectory;
 pub use servers::Versions;
 pub use settings::read_number;
 pub use shared_root::share_root_mount;
-pub use slow_link::SlowLink;
 pub use strace::{Strace, Syscall};
 pub use terminal::Terminal;
 pub use test_user::TestUser;

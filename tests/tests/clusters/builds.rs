@@ -26,7 +26,7 @@ fn create_context(cluster: &Cluster, dockerfile: &str) -> String {
 
 #[test]
 fn an_image_is_built_on_a_node_pushed_and_run() {
-    let cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::default() });
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::with_slow_link() });
     // The image's tag has no meaning here.
     let base = import_busybox(&cluster, "1");
     let registry = cluster.registry_address();

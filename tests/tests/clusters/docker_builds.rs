@@ -98,7 +98,7 @@ services:
 
 #[test]
 fn images_are_built_with_buildkit() {
-    let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::with_slow_link() });
     // The cluster's endpoint stores images that it builds in this registry.
     cluster.run_ok(&["registry", "set", &cluster.registry_address(), "--cache"]);
     let base = import_busybox(&cluster, "1");

@@ -1,7 +1,7 @@
 //! Sessions of users with `docker` at the endpoint of the cluster, which controllers serve.
 
 use std::{collections::BTreeSet, fs, path::Path, thread};
-use wharf_tests::{Cluster, Docker, Host, Options, SlowLink, import_busybox, wait_for, wait_until};
+use wharf_tests::{Cluster, Docker, Host, Options, import_busybox, wait_for, wait_until};
 
 fn start_cluster(controllers: u8) -> (Cluster, String) {
     let cluster = Cluster::start_with(Options { controllers, ..Options::default() });
@@ -116,9 +116,10 @@ fn a_container_with_the_socket_gets_the_endpoint_that_created_it() {
 #[test]
 fn streams_are_complete_over_a_slow_link() {
     const SIZE: usize = 1_000_000;
-    let (cluster, image) = start_cluster(1);
-    let link = SlowLink::start(cluster.client_host(), &cluster.controller_addresses()[0]);
-    let docker = cluster.docker_at(&link.address);
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::with_slow_link() });
+    cluster.run_ok(&["registry", "set", &cluster.registry_address(), "--cache"]);
+    let image = import_busybox(&cluster, "1");
+    let docker = cluster.docker();
     let write = format!("yes 123456789 | head -c {SIZE}");
     docker.run_ok(&["run", "-d", "--name", "idle", &image, "sleep", "1d"]);
     docker.run_ok(&["create", "--name", "once", &image, "sh", "-c", &write]);
@@ -130,7 +131,10 @@ fn streams_are_complete_over_a_slow_link() {
         docker.command(&["run", "--rm", "-i", &image, "sh", "-c", &write]),
         docker.command(&["start", "-a", "once"]),
         docker.command(&["logs", "once"]),
-        cluster.client_command(&["--controller", &link.address, "exec", "run/idle", "cat", "/file"]),
+        docker.command(&["logs", "-f", "once"]),
+        cluster.client_command(&["exec", "run/idle", "cat", "/file"]),
+        cluster.client_command(&["exec", "-i", "run/idle", "cat", "/file"]),
+        cluster.client_command(&["run", "--rm", &image, "sh", "-c", &write]),
     ];
     for mut command in commands {
         // With `-i`, input still arrives when the program has ended.
@@ -139,7 +143,21 @@ fn streams_are_complete_over_a_slow_link() {
         let errors = String::from_utf8_lossy(&output.stderr);
         assert_eq!((output.status.code(), output.stdout.len()), (Some(0), SIZE), "{command:?}: {errors}");
     }
-    assert!(docker.run_ok(&["cp", "idle:/file", "-"]).contains(&"123456789\n".repeat(SIZE / 10)));
+    let content = "123456789\n".repeat(SIZE / 10);
+    assert!(docker.run_ok(&["cp", "idle:/file", "-"]).contains(&content));
+
+    // The file passes each stream of archives, and is still whole at the end.
+    let (exported, saved, copied) =
+        (cluster.path("idle.tar"), cluster.path("image.tar"), cluster.path("file"));
+    docker.run_ok(&["export", "-o", &exported, "idle"]);
+    docker.run_ok(&["import", &exported, "far:1"]);
+    docker.run_ok(&["save", "-o", &saved, "far:1"]);
+    docker.run_ok(&["rmi", "far:1"]);
+    docker.run_ok(&["load", "-i", &saved]);
+    docker.run_ok(&["run", "-d", "--name", "loaded", "far:1", "sleep", "1d"]);
+    cluster.run_ok(&["cp", "run/loaded:/file", &copied]);
+    docker.run_ok(&["cp", &copied, "idle:/again"]);
+    assert!(cluster.run_ok(&["exec", "run/idle", "cat", "/again"]) == content);
 }
 
 #[test]

@@ -22,7 +22,7 @@ fn the_python_library_works_at_a_node() {
 
 #[test]
 fn the_python_library_works_at_the_cluster() {
-    let cluster = Cluster::start_with_one_controller();
+    let cluster = Cluster::start_with(Options { controllers: 1, ..Options::with_slow_link() });
     // The cluster's endpoint stores its images in the registry that was set with `--cache`.
     cluster.run_ok(&["registry", "set", &cluster.registry_address(), "--cache"]);
     let image = import_busybox(&cluster, "1");

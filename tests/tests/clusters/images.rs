@@ -74,7 +74,7 @@ fn tags_are_resolved_when_a_stack_is_applied() {
 
 #[test]
 fn images_can_be_copied_saved_loaded_and_pruned() {
-    let cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::default() });
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::with_slow_link() });
     let registry = cluster.registry_address();
     let image = import_busybox(&cluster, "1");
     let digest = find_digest(&cluster, &image);

@@ -18,7 +18,11 @@ use wharf_tests::{Cluster, Options, Terminal, import_busybox, stack, wait_for};
 const TASK: &str = "idle/sleeper.1";
 
 fn start_cluster() -> Cluster {
-    let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
+    start_cluster_with(Options::with_slow_link())
+}
+
+fn start_cluster_with(options: Options) -> Cluster {
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..options });
     let image = import_busybox(&cluster, "1");
     cluster.apply(&stack::sleeper(&image, 1));
     cluster
@@ -292,7 +296,8 @@ fn resident_memory(pid: u32) -> u64 {
 
 #[test]
 fn a_slow_reader_blocks_the_command_without_using_memory() {
-    let cluster = start_cluster();
+    // This output would take a minute over the slow link.
+    let cluster = start_cluster_with(Options::default());
     let mut command =
         cluster.client_command(&["exec", TASK, "sh", "-c", "yes 0123456789abcdef | head -c 268435456"]);
     let mut client = command.stdout(Stdio::piped()).spawn().expect("start the client");
@@ -324,7 +329,7 @@ fn a_slow_reader_blocks_the_command_without_using_memory() {
 
 #[test]
 fn exec_works_through_every_controller() {
-    let mut cluster = Cluster::start_with(Options { agents: 1, ..Options::default() });
+    let mut cluster = Cluster::start_with(Options { agents: 1, ..Options::with_slow_link() });
     let image = import_busybox(&cluster, "1");
     cluster.apply(&stack::sleeper(&image, 1));
     let leader = cluster.leader();

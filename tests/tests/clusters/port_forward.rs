@@ -99,7 +99,7 @@ fn check_shares(cluster: &Cluster, image: &str) {
 
 #[test]
 fn local_ports_reach_a_task_without_published_ports() {
-    let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::with_slow_link() });
     let image = import_busybox(&cluster, "1");
     cluster.apply(&format!(
         "name: shop\nservices:\n  db:\n    image: {image}\n    command: [sh, -c, {SERVERS:?}]\n    stop_signal: SIGKILL\n    \

@@ -19,7 +19,7 @@ fn start_cluster() -> Cluster {
 /// arguments of the agent.
 fn start_cluster_with(args: &[&str]) -> Cluster {
     let agent_args = args.iter().map(|arg| (*arg).to_owned()).collect();
-    let options = Options { controllers: 1, agents: 1, agent_args, ..Options::default() };
+    let options = Options { controllers: 1, agents: 1, agent_args, ..Options::with_slow_link() };
     let cluster = Cluster::start_with(options);
     // With a user namespace, containers have users without an account on this machine. These users must be
     // able to reach the files of their containers.

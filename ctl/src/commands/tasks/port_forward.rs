@@ -38,6 +38,8 @@ use crate::{
 const MAX_CONNECTIONS: usize = 32;
 /// Longest delay after a failure to accept a connection.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// Longest wait until the user's program ends its direction, after the task has closed the connection.
+const LINGER_TIME: Duration = Duration::from_secs(60);
 
 /// Forwards connections until the user stops the command.
 ///
@@ -118,7 +120,12 @@ async fn serve_connection(client: &Client, target: &str, port: u16, mut stream: 
         eprintln!("warning: port {port}: {}", failure.message);
         // A reset tells the user's program that its data is incomplete.
         let _ = stream.set_zero_linger();
+        return;
     }
+    // Unread input would reset the connection, which drops the end of the output. An error means that the
+    // user's program has left.
+    let _ = stream.shutdown().await;
+    let _ = timeout(LINGER_TIME, tokio::io::copy(&mut stream, &mut tokio::io::sink())).await;
 }
 
 /// Sends what the user's program writes. Returns only if its connection fails.
