@@ -42,13 +42,14 @@ impl Limits<'_> {
         self.0.is_none_or(|limits| limits.may_refresh)
     }
 
-    /// Returns the limits for the builder: with which builds it shares caches, and whether it may use the
-    /// node's network.
+    /// Returns the limits for the builder: which images it may read, with which builds it shares caches, and
+    /// whether it may use the node's network.
     pub(super) fn for_build(self) -> Option<UserLimits> {
         self.0.map(|limits| UserLimits {
             cache_scope: limits.cache_scope.clone(),
             host_network: limits.host_network,
             local_registries: limits.local_registries.clone(),
+            image_reads: limits.image_reads.clone(),
         })
     }
 }

@@ -317,7 +317,7 @@ impl Builder {
     ) -> remote::RemoteRecords {
         let mut remote_records = remote::RemoteRecords::new();
         for name in &spec.cache_from {
-            let read = match spec.check_registry(name) {
+            let read = match spec.check_image_read(name).and_then(|()| spec.check_registry(name)) {
                 Ok(()) => remote::read_cache(&self.images, name, &spec.credentials, pins).await,
                 Err(refusal) => Err(refusal),
             };

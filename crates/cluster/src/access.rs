@@ -62,7 +62,7 @@ pub use followed_tags::{check_source_images, describe_exposed_images};
 pub(crate) use foreign_volumes::check_foreign_volumes;
 pub(crate) use forward_auth::{find_host, is_of_admin, list_host_names, would_be_asked};
 pub use hidden_names::hide_foreign_names;
-pub use image_reads::{ImageRead, check_image_read};
+pub use image_reads::{ImageRead, check_image_read, tabulate_image_reads};
 pub(crate) use images::is_pushed_to_cluster;
 pub use images::{
     ImageWrite, check_image_write, check_registry_call, find_image_store, is_own_registry,

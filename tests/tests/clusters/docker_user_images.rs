@@ -112,6 +112,18 @@ fn use_wharf(ann: &Ann<'_>, shop: &str, base: &str) {
     let on_node = ann.cluster.docker_on_node(0);
     assert!(!on_node.run_ok(&["history", "--no-trunc", base]).contains("built"));
 
+    // The node has this image already, because it has built it.
+    let of_bank = format!("{}/bank/web", ann.cluster.registry_address());
+    ann.cluster.run_ok(&["build", "-t", &of_bank, shop]);
+    ann.cluster.apply(&format!(
+        "name: bank\nservices: {{web: {{image: '{of_bank}', command: sleep 1000, init: true}}}}"
+    ));
+    ann.cluster.write_file("shop/foreign", &format!("FROM {base}\nCOPY --from={of_bank} /built /taken\n"));
+    let from_bank = format!("build -t shop/web -f {shop}/foreign {shop}");
+    refuse(ann.wharf(&from_bank), "pull:bank/web");
+    ann.cluster.run_ok(&["permit", "add", "shop", "pull:bank/*"]);
+    succeed(ann.wharf(&from_bank));
+
     let with_host_network = format!("build -t shop/web -f {shop}/host --allow network.host {shop}");
     refuse(ann.wharf(&with_host_network), "host-network");
     ann.cluster.run_ok(&["permit", "add", "shop", "host-network"]);

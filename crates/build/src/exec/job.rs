@@ -129,6 +129,7 @@ impl BuildState {
         let images = &self.images;
         let image_name: ImageName =
             images.registry().parse_name(name).with_context(|| format!("{name:.200}"))?;
+        self.spec.check_image_read(&image_name)?;
         let options = PullOptions {
             policy: if self.spec.pull { PullPolicy::Always } else { PullPolicy::IfMissing },
             credentials: self.spec.credentials.get(image_name.registry()).cloned(),

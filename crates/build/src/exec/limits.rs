@@ -1,5 +1,7 @@
-//! Limits for the builds of non-admin users: access to the node's network, process priorities, and separate
-//! caches for users who do not trust each other.
+//! Limits for the builds of non-admin users: access to images and to the node's network, process priorities,
+//! and separate caches for users who do not trust each other.
+
+use std::collections::BTreeMap;
 
 use anyhow::{Result, bail, ensure};
 use wharf_image::registry::is_loopback;
@@ -17,9 +19,35 @@ pub struct UserLimits {
     pub host_network: bool,
     /// Registries at a loopback address that an admin has configured.
     pub local_registries: Vec<String>,
+    /// Whether the user may read the images of `REGISTRY/REPOSITORY`. A key may end with a star.
+    pub image_reads: BTreeMap<String, bool>,
+}
+
+impl UserLimits {
+    /// Returns whether the user may read an image. The exact name decides, or else the longest key that matches.
+    fn may_read(&self, name: &ImageName) -> bool {
+        let (host, repository) = (name.registry(), name.repository());
+        // `shop-*` is for names such as `shop-web`, and not for those of the stack `shop-eu`, such as `shop-eu/web`.
+        let shortest = repository.find('/').map_or(0, |slash| slash + 1);
+        let prefixes = (shortest..=repository.len()).rev().filter_map(|end| repository.get(..end));
+        let mut keys = std::iter::once(format!("{host}/{repository}"))
+            .chain(prefixes.map(|prefix| format!("{host}/{prefix}*")));
+        keys.find_map(|key| self.image_reads.get(&key).copied()).unwrap_or(true)
+    }
 }
 
 impl BuildSpec {
+    /// Checks that the build may read an image or a cache, even one that the node has already.
+    pub(super) fn check_image_read(&self, name: &ImageName) -> Result<()> {
+        let repository = name.repository();
+        ensure!(
+            self.limits.as_ref().is_none_or(|limits| limits.may_read(name)),
+            "you may not use the image {repository}: that needs the role operate in the stack that its name \
+             begins with; an admin can allow it: wharf permit add STACK pull:{repository}"
+        );
+        Ok(())
+    }
+
     /// Checks that a command may use a network. Only the host network is restricted, because it gives access
     /// to the node's local services. A Dockerfile alone cannot request it. It needs both of these:
     ///

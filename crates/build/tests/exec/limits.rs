@@ -79,6 +79,34 @@ async fn base_images_and_caches_of_users_come_from_no_local_service() {
     assert!(!failed.contains("on the node itself"), "{failed}");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_build_reads_no_image_that_its_user_may_not_read() {
+    let test = BuildTest::new(|_| 0);
+    let server = GitServer::start(true).await;
+    let url = server.url("app");
+    let host = url.split('/').nth(2).unwrap();
+    let table = [("bank/*", false), ("bank-*", false), ("bank/base", true), ("bank-eu-*", true)];
+    let is_refused = async |dockerfile: String| {
+        let mut spec = limit(new_spec(&dockerfile), "a", true);
+        spec.limits.as_mut().unwrap().image_reads =
+            table.iter().map(|(key, is_open)| (format!("{host}/{key}"), *is_open)).collect();
+        // The server is no registry, so each build fails.
+        test.build(spec).await.map(drop).unwrap_err().contains("you may not use the image")
+    };
+    for dockerfile in [
+        format!("FROM {host}/bank/web:1\n"),
+        format!("FROM {host}/bank-web\n"),
+        format!("FROM scratch\nCOPY --from={host}/bank/base2 / /\n"),
+        format!("FROM scratch\nRUN --mount=from={host}/bank/a/b,target=/m x\n"),
+    ] {
+        assert!(is_refused(dockerfile.clone()).await, "{dockerfile}");
+    }
+    assert!(server.requests.lock().is_empty());
+    for open in ["bank/base", "bank-eu-web", "bank-us/web", "banking"] {
+        assert!(!is_refused(format!("FROM {host}/{open}\n")).await, "{open}");
+    }
+}
+
 /// Adds the text of the command to a file in the cache mount, and copies this file into the image.
 fn append_to_cache(container: &Container) -> i32 {
     let MountSource::Path(cache) = &container.mounts[0].source else { return 1 };

@@ -9,7 +9,11 @@ use super::{
     images::{find_flat_owner, is_in_use, is_own_registry, is_reserved, shorten, split_name},
     is_permitted_for,
 };
-use crate::{model::DOCKER_HUB, state::State};
+use crate::{
+    model::{DOCKER_HUB, RUN_STACK},
+    state::State,
+};
+use std::collections::{BTreeMap, BTreeSet};
 use wharf_units::CommandLine;
 
 /// Use of the content of an image.
@@ -42,27 +46,57 @@ pub fn check_image_read(state: &State, rights: &Rights, read: ImageRead<'_>) -> 
     }
 }
 
+/// Returns the rule for [`ImageRead::Pull`] as a table, for the node of a user's build: only that learns which
+/// images the Dockerfile names.
+///
+/// A key is `REGISTRY/REPOSITORY`, or the beginning of such names followed by a star, which stands for any
+/// text. In a repository without a slash, it stands for no slash. The exact name decides whether the user may
+/// read an image, or else the longest key that matches. Other images are open.
+#[must_use]
+pub fn tabulate_image_reads(state: &State, rights: &Rights) -> BTreeMap<String, bool> {
+    // The decision can change only at the name of a stack, and at a permit.
+    let runs = state.services_of(RUN_STACK).map(|run| find_service_owner(&run.name, &run.spec).to_owned());
+    let stacks: BTreeSet<String> = (state.stacks().map(|stack| stack.name.to_string()))
+        .chain(runs)
+        .chain(rights.list_patterns(Action::Read).map(ToString::to_string))
+        .collect();
+    let mut keys = BTreeSet::new();
+    for stack in stacks {
+        if !stack.ends_with('*') {
+            keys.extend(["/*", "-*", "_*"].map(|rest| format!("{stack}{rest}")));
+        }
+        keys.insert(stack);
+    }
+    let permitted =
+        state.permits().flat_map(|permit| &permit.allowed).filter_map(|entry| entry.split_once(':'));
+    keys.extend(
+        permitted.filter(|(kind, _)| matches!(*kind, "pull" | "push")).map(|(_, name)| name.to_owned()),
+    );
+
+    // No stack or permit has a question mark, so it stands for the names that no longer key matches.
+    let decide = |key: &String| (key.clone(), is_open(state, rights, &key.replace('*', "?")));
+    let mut decisions: BTreeMap<String, bool> = keys.iter().map(decide).collect();
+    decisions.extend(list_own_repositories(state, rights).map(|repository| (repository.to_owned(), true)));
+    let hosts = state.registries().map(|registry| &registry.host).filter(|host| is_own_registry(state, host));
+    hosts
+        .flat_map(|host| decisions.iter().map(move |(key, is_open)| (format!("{host}/{key}"), *is_open)))
+        .collect()
+}
+
 fn may_be_id(text: &str) -> bool {
     text.strip_prefix("sha256:").unwrap_or(text).bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
 fn check_repository(state: &State, rights: &Rights, repository: &str) -> Result<(), Refusal> {
-    let owner = match repository.split_once('/') {
-        Some((first, _)) if is_reserved(first) && may_be_private(state, first) => {
-            return check_unknown_owner(rights, repository);
-        }
-        Some((first, _)) => Some(first).filter(|first| !is_reserved(first) && is_in_use(state, first)),
-        None => find_flat_owner(state, rights, repository),
-    };
-    let privilege = Privilege::new("pull", repository);
-    // Clients read a repository before they push to it.
-    let is_allowed = owner.is_none_or(|stack| rights.allows(Action::ReadValues, stack))
-        || is_permitted_for(state, rights, Action::ReadValues, &privilege)
-        || is_permitted_for(state, rights, Action::Deploy, &Privilege::new("push", repository))
-        || is_run_by_own_stack(state, rights, repository);
-    if is_allowed {
+    if repository.split_once('/').is_some_and(|(first, _)| is_reserved(first) && may_be_private(state, first))
+    {
+        return check_unknown_owner(rights, repository);
+    }
+    if is_open(state, rights, repository) || list_own_repositories(state, rights).any(|own| own == repository)
+    {
         return Ok(());
     }
+    let privilege = Privilege::new("pull", repository);
     let advice = match rights.list_patterns(Action::ReadValues).next() {
         Some(stacks) => {
             let command = CommandLine::wharf(["permit", "add", &stacks.to_string(), &privilege.to_string()]);
@@ -74,6 +108,18 @@ fn check_repository(state: &State, rights: &Rights, repository: &str) -> Result<
         "you may not use the image {repository:.200?}: that needs the role operate in the stack that its \
          name begins with, and you have {rights}; {advice}"
     )))
+}
+
+/// Returns whether a repository belongs to no stack, or a role or a permit lets the user read it.
+fn is_open(state: &State, rights: &Rights, repository: &str) -> bool {
+    let owner = match repository.split_once('/') {
+        Some((first, _)) => Some(first).filter(|first| !is_reserved(first) && is_in_use(state, first)),
+        None => find_flat_owner(state, rights, repository),
+    };
+    // Clients read a repository before they push to it.
+    owner.is_none_or(|stack| rights.allows(Action::ReadValues, stack))
+        || is_permitted_for(state, rights, Action::ReadValues, &Privilege::new("pull", repository))
+        || is_permitted_for(state, rights, Action::Deploy, &Privilege::new("push", repository))
 }
 
 /// Returns whether the repositories with a reserved first component have images of the Docker endpoint, or
@@ -93,16 +139,17 @@ fn check_unknown_owner(rights: &Rights, name: &str) -> Result<(), Refusal> {
     })
 }
 
-/// Returns whether a service that the user may enter has an image of the repository. So a stack keeps what it
-/// runs, whoever has given it that image.
-fn is_run_by_own_stack(state: &State, rights: &Rights, repository: &str) -> bool {
-    let is_of_repository = |image: &str| {
-        let (host, name) = split_name(image);
-        name == repository && is_own_registry(state, host)
-    };
+/// Returns the cluster's repositories with the images of the services that the user may enter. So a stack keeps
+/// what it runs, whoever has given it that image.
+fn list_own_repositories<'a>(state: &'a State, rights: &'a Rights) -> impl Iterator<Item = &'a str> {
     state
         .services()
-        .filter(|service| rights.allows(Action::ReadValues, find_service_owner(&service.name, &service.spec)))
+        .filter(move |service| {
+            rights.allows(Action::ReadValues, find_service_owner(&service.name, &service.spec))
+        })
         .flat_map(|service| service.templates.values())
-        .any(|template| template.spec.container.list_images().any(is_of_repository))
+        .flat_map(|template| template.spec.container.list_images())
+        .map(split_name)
+        .filter(move |(host, _)| is_own_registry(state, host))
+        .map(|(_, repository)| repository)
 }

@@ -17,6 +17,7 @@ use wharf_cluster::{
     access::{
         Action, ImageRead, ImageWrite, Privilege, Refusal, Rights, check_image_read, check_image_write,
         check_registry_call, find_image_store, is_permitted_for, list_local_registries, may_refresh_image,
+        tabulate_image_reads,
     },
     model::image_registry,
     state::State,
@@ -183,7 +184,8 @@ fn find_limits(state: &State, rights: &Rights, what: &What) -> Option<ImageLimit
     }
 }
 
-/// Returns the limits of a build: whether it may use the node's network, and with whom it shares caches.
+/// Returns the limits of a build: which images it may read, whether it may use the node's network, and with
+/// whom it shares caches.
 fn limit_build(state: &State, rights: &Rights) -> ImageLimits {
     // Users who deploy the same stacks can replace each other's images anyway, so they may share caches.
     let stacks: BTreeSet<String> = rights.list_patterns(Action::Deploy).map(ToString::to_string).collect();
@@ -191,6 +193,7 @@ fn limit_build(state: &State, rights: &Rights) -> ImageLimits {
         host_network: is_permitted_for(state, rights, Action::Deploy, &Privilege::new("host-network", "")),
         cache_scope: Vec::from_iter(stacks).join(","),
         local_registries: list_local_registries(state),
+        image_reads: tabulate_image_reads(state, rights),
         ..ImageLimits::default()
     }
 }
@@ -302,8 +305,10 @@ mod tests {
         let expected = ImageLimits {
             names: vec!["own:5000/shop/web".to_owned()],
             cache_scope: "a*,shop".to_owned(),
+            image_reads: tabulate_image_reads(&state, &parse_rights("deploy:shop view:blog deploy:a*")),
             ..ImageLimits::default()
         };
+        assert!(!expected.image_reads.is_empty());
         assert_eq!(limits("deploy:shop view:blog deploy:a*", &build), Some(expected));
         for action in [
             Image::Load(LoadImages {}),

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use wharf_cluster::{
     access::{
         ImageRead, ImageWrite, Privilege, check_authorship, check_image_read, check_image_write,
-        check_source_images, describe_exposed_images, hide_foreign_names,
+        check_source_images, describe_exposed_images, hide_foreign_names, tabulate_image_reads,
     },
     backup::check_scheduled_path,
     command::{Command, SourceChange},
@@ -156,6 +156,22 @@ fn the_images_of_a_stack_are_for_its_operators_and_for_stacks_that_may_run_them(
     permit(&mut world, "shop", &["pull:bank/*"]);
     let base = ImageRead::Repository("bank/base");
     assert!(allows(&world, USER, base) && !allows(&world, "view:shop", base));
+}
+
+#[test]
+fn the_node_of_a_build_learns_which_images_its_user_may_read() {
+    let mut world = create_world_with_registry();
+    deploy(&mut world, "admin", create_stack("bank", create_service(|_| {})));
+    deploy(&mut world, "admin", create_web("r.test/bank/web:1"));
+    permit(&mut world, "shop", &["pull:bank/base*"]);
+    permit(&mut world, "blog", &["pull:bank/other"]);
+    let table = tabulate_image_reads(&world.state, &parse_rights(USER));
+    for key in ["bank", "bank/*", "bank-*", "bank_*", "bank/other"] {
+        assert_eq!(table.get(&format!("r.test/{key}")), Some(&false), "{key}");
+    }
+    for key in ["shop/*", "shop-*", "bank/web", "bank/base*"] {
+        assert_eq!(table.get(&format!("r.test/{key}")), Some(&true), "{key}");
+    }
 }
 
 #[test]
