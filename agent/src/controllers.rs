@@ -4,6 +4,7 @@
 pub(crate) mod address;
 mod csi_plugins;
 pub mod description;
+pub(crate) mod disk_stamp;
 pub(crate) mod limitations;
 mod programs;
 pub mod session;

@@ -247,6 +247,20 @@ impl Store {
         self.writer.enqueue([(Key::Record(REFUSED_PROCESS), id.map(|id| id.as_bytes().to_vec()))]);
     }
 
+    /// Returns the stamp of the disk, or 0 if it has none.
+    ///
+    /// # Errors
+    /// If the database cannot be read.
+    pub fn disk_stamp(&self) -> Result<u64, StoreError> {
+        let bytes = self.writer.read(|txn| database::read_record(txn, DISK_STAMP))?;
+        Ok(bytes.and_then(|bytes| <[u8; 8]>::try_from(bytes).ok()).map_or(0, u64::from_be_bytes))
+    }
+
+    /// Stores the stamp of the disk.
+    pub fn set_disk_stamp(&self, stamp: u64) {
+        self.writer.enqueue([(Key::Record(DISK_STAMP), Some(stamp.to_be_bytes().to_vec()))]);
+    }
+
     /// Returns why writes fail at present, or `None` if they succeed.
     pub fn write_error(&self) -> Option<Arc<str>> {
         self.writer.write_error()

@@ -16,9 +16,9 @@ use wharf_runtime::api::ContainerRuntime;
 use crate::adoption::Adoptions;
 use crate::controllers::address::NodeAddress;
 use crate::controllers::description::{self, describe_node};
-use crate::controllers::limitations;
 use crate::controllers::session::Session;
 use crate::controllers::streams::Streams;
+use crate::controllers::{disk_stamp, limitations};
 use crate::engine::{self, Sockets};
 use crate::history::History;
 use crate::host::local_address::{find_address, find_inner_address};
@@ -175,12 +175,11 @@ async fn run_agent(
 
     // Start the background tasks and the servers.
     let (description_sender, description) = watch::channel(description);
-    let data_dir = local.data_dir.clone();
-    let store = local.store.clone();
+    disk_stamp::spawn_updates(&local.store, &worker, &description_sender)?;
     description::spawn_updates(
         settings,
-        data_dir,
-        store,
+        local.data_dir.clone(),
+        local.store.clone(),
         router.as_ref(),
         &worker,
         &floating_address,

@@ -37,6 +37,8 @@ pub(super) const CONTROLLERS: &str = "controllers";
 pub(super) const JOIN_ADDRESSES: &str = "join";
 /// Record with the process id under which the agent was refused, because another one had its identity.
 pub(super) const REFUSED_PROCESS: &str = "refused-process";
+/// Record with the stamp of the disk, as 8 bytes in big-endian order.
+pub(super) const DISK_STAMP: &str = "disk-stamp";
 
 /// Size of the database's cache. A small cache is enough, because the database is small, is read when the
 /// agent starts, and is only written afterwards.

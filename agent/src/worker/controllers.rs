@@ -111,7 +111,7 @@ impl Worker {
     }
 
     /// Waits until there is a session with a controller.
-    pub(super) async fn wait_until_connected(&self) {
+    pub(crate) async fn wait_until_connected(&self) {
         // This cannot fail, because the sender lives as long as the worker.
         let _ = self.session.subscribe().wait_for(|session| session.is_connected).await;
     }

@@ -249,8 +249,8 @@ pub fn find_refused_copies(state: &State, node: NodeId) -> Option<Problem> {
     let addresses = BTreeSet::from_iter(node.refused_copies.iter().map(|copy| copy.address.as_str()));
     let name = node.name.as_str();
     let reason = format!(
-        "The node is the machine at {}. A second agent with its identity was refused at {}, and stays out, \
-         because its data may be older",
+        "The node is the machine at {}. A copy or an earlier snapshot of it was refused at {}, and stays \
+         out, because its data may be older",
         node.description.address,
         Vec::from_iter(addresses).join(", ")
     );

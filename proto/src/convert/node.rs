@@ -77,6 +77,7 @@ impl TryFrom<v1::NodeDescription> for NodeDescription {
             routed_subnets: message.routed_subnets.iter().filter_map(|text| text.parse().ok()).collect(),
             limitations: message.limitations,
             missing_programs: message.missing_programs,
+            disk_stamp: message.disk_stamp,
             csi_plugins: message.csi_plugins.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?,
             volume_plugins: plugins.collect::<Result<_, Invalid>>()?,
         })
@@ -118,6 +119,7 @@ impl From<&NodeDescription> for v1::NodeDescription {
             routed_subnets: node.routed_subnets.iter().map(ToString::to_string).collect(),
             limitations: node.limitations.clone(),
             missing_programs: node.missing_programs.clone(),
+            disk_stamp: node.disk_stamp,
             csi_plugins: node.csi_plugins.iter().map(Into::into).collect(),
             volume_plugins: node
                 .volume_plugins

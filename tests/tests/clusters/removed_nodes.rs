@@ -146,3 +146,28 @@ fn a_refused_copy_of_a_node_stays_out_until_an_admin_decides() {
     wait_until("the copy is the node", 90, || cluster.nodes(), |nodes| nodes[0].state == "ready");
     wait_until("the problem ends", 90, || cluster.read_status(""), |text| !has_problem(text));
 }
+
+#[test]
+fn an_earlier_snapshot_of_a_node_stays_out_until_an_admin_decides() {
+    let mut cluster =
+        Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::with_real_timeouts() });
+    cluster.allow_error("another agent uses this node's identity");
+    let (database, snapshot) = (cluster.agent_dirs(0).1.join("agent.redb"), cluster.path("snapshot"));
+    let image = import_busybox(&cluster, "1");
+    // The agent has long reported the stamp of its start when it has deployed a stack.
+    cluster.apply(&wharf_tests::stack::sleeper(&image, 1));
+    cluster.kill_agent(0);
+    fs::copy(&database, &snapshot).expect("copy the database");
+    cluster.start_agent(0);
+    cluster.apply(&wharf_tests::stack::sleeper(&image, 2));
+
+    cluster.kill_agent(0);
+    fs::copy(&snapshot, &database).expect("copy the database");
+    wait_until("the node is lost", 90, || cluster.nodes(), |nodes| nodes[0].state != "ready");
+    cluster.start_agent(0);
+    wait_until("it is a problem", 90, || cluster.read_status(""), |text| text.contains("node-copied:a1"));
+    assert_ne!(cluster.nodes()[0].state, "ready");
+
+    cluster.run_line("node forget-copies a1 --yes");
+    wait_until("the snapshot is the node", 90, || cluster.nodes(), |nodes| nodes[0].state == "ready");
+}

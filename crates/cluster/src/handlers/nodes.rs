@@ -202,10 +202,17 @@ pub(crate) fn refuse_copy(id: NodeId, copy: &RefusedCopy) -> Handler<'_> {
 pub(crate) fn forget_copies(id: NodeId) -> Handler<'static> {
     let audit = move |state: &State| AuditEntry::new("node.forget-copies", state.node_name(id));
     Rules::for_admins(Level::REFUSED_COPIES, audit).with_effects(move |state| {
-        if find_node(state, id)?.refused_copies.is_empty() {
+        let node = find_node(state, id)?;
+        if node.refused_copies.is_empty() {
             return Ok(Vec::new());
         }
-        Ok(vec![Event::NodeCopiesSet { node: id, copies: Vec::new() }])
+        let mut events = vec![Event::NodeCopiesSet { node: id, copies: Vec::new() }];
+        // The stamp would still keep an older disk out.
+        if node.description.disk_stamp != 0 {
+            let description = NodeDescription { disk_stamp: 0, ..NodeDescription::clone(&node.description) };
+            events.push(Event::NodeDescribed { node: id, description: Arc::new(description) });
+        }
+        Ok(events)
     })
 }
 

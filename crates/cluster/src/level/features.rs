@@ -484,7 +484,7 @@ impl Level {
 
 /// Features of level 10 for copied machines.
 impl Level {
-    /// A node records the copies of its machine that were refused.
+    /// A node records the stamp of its disk, and the copies of its machine that were refused.
     pub const REFUSED_COPIES: Level = Level::TENTH;
 }
 

@@ -146,7 +146,11 @@ impl NodeDescription {
             routed_subnets,
             limitations,
             missing_programs,
+            disk_stamp,
         } = self;
+        if *disk_stamp != 0 {
+            return Level::REFUSED_COPIES;
+        }
         if *keeps_points {
             return Level::NODE_POINTS;
         }
@@ -193,6 +197,9 @@ impl NodeDescription {
         let mut lowered = self.clone();
         lowered.keeps_points &= level >= Level::NODE_POINTS;
         lowered.runs_pre_start &= level >= Level::PRE_START;
+        if level < Level::REFUSED_COPIES {
+            lowered.disk_stamp = 0;
+        }
         if level < Level::MISSING_PROGRAMS {
             lowered.missing_programs.clear();
         }

@@ -43,7 +43,8 @@ pub struct Node {
     pub refused_copies: Vec<RefusedCopy>,
 }
 
-/// Machine that asked for the session of a node while the node's agent responded on another machine.
+/// Machine that asked for the session of a node with an outdated disk, or while the node's agent responded on
+/// another machine.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RefusedCopy {
     /// Id of its agent's process. A refused agent keeps it across restarts.
@@ -65,6 +66,13 @@ pub struct RemovedNode {
 }
 
 impl Node {
+    /// Returns whether an agent's disk lacks what the node has written: it is an older copy or snapshot. An
+    /// agent without a stamp is of version 0.1, or has lost its database.
+    #[must_use]
+    pub fn has_newer_disk_than(&self, agent: &NodeDescription) -> bool {
+        (1..self.description.disk_stamp).contains(&agent.disk_stamp)
+    }
+
     /// Returns whether an agent is a copy that was refused before: by the id of its process, or by its
     /// address, unless that is also the node's own.
     #[must_use]
@@ -249,6 +257,10 @@ pub struct NodeDescription {
     /// Optional programs that the machine lacks, by the names of their packages. (Since feature level 8.)
     #[serde(skip_serializing_if = "is_default")]
     pub missing_programs: Vec<String>,
+    /// Number on the agent's disk, which grows while that machine is the node. 0 if the disk has none. (Since
+    /// feature level 10.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub disk_stamp: u64,
 }
 
 /// Part of a node that keeps it from running new tasks.

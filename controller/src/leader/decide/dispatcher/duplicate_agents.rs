@@ -1,6 +1,7 @@
 //! Detection of two agents with the identity of one node, for example after a machine's disk was copied. The
 //! first agent keeps its session, the second one is refused, and the node's status shows it.
-//! If it runs on another machine, the state records it as a copy, which stays out until an admin decides.
+//! If it runs on another machine, the state records it as a copy, which stays out until an admin decides. So
+//! does an agent whose disk has an older stamp than the node has reported, even if no other one runs.
 //!
 //! A new session usually comes from the same agent, which has lost its connection or was restarted. It then
 //! replaces the old session. To tell the cases apart, agents send an id of their process. The same process

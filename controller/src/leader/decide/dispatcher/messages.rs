@@ -46,9 +46,10 @@ pub enum SessionRefusal {
     /// responds. Try again in a moment.
     #[error("it is not clear yet whether this node's previous session is still active")]
     Undecided,
-    /// The node has another agent, which responds, or did so at an earlier attempt of this one.
+    /// The node has a newer disk, or another agent, which responds or did so at an earlier attempt of this one.
     #[error(
-        "another agent has the identity of node {0}, so this machine's data directory is a copy: reset it \
+        "another agent has the identity of node {0}, or had it later, so this machine's data directory is a copy: \
+         reset it \
          (wharf-agent reset --yes) and let this machine join again with a token; if this machine is to be \
          the node, stop the other one, and follow the problem node-copied"
     )]
@@ -146,7 +147,7 @@ impl DispatcherState {
         let current = self.sessions.get(&node);
         // A copy has old data, so it stays out while the node's own agent is away, too.
         let copy = describe_copy(&hello.process, &description);
-        if known.has_refused(&copy) {
+        if known.has_refused(&copy) || known.has_newer_disk_than(&description) {
             self.duplicate_agents.record_copy(known, copy);
             self.duplicate_agents.record_refusal(node, hello.process, &description, now);
             return Err(SessionRefusal::Duplicate(known.name.clone()));

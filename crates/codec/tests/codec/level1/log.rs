@@ -110,6 +110,7 @@ fn node_commands() -> Vec<Command> {
         routed_subnets: Vec::new(),
         limitations: BTreeMap::new(),
         missing_programs: Vec::new(),
+        disk_stamp: 0,
     };
     let with_hostname =
         |hostname: &str| NodeDescription { hostname: hostname.to_owned(), ..description.clone() };

@@ -166,3 +166,29 @@ fn a_second_process_on_the_same_machine_is_no_copy() {
     cluster.advance(seconds(6), &[other]);
     open_when_decided(&mut cluster, node, "b", &[other]).unwrap();
 }
+
+#[test]
+fn an_older_disk_stays_out_even_if_it_first_starts_while_the_original_is_off() {
+    let (mut cluster, node, other) = start_cluster();
+    cluster.execute(Command::RaiseLevel { to: Level::NEWEST });
+    let start_alone = |cluster: &mut TestCluster, process: &str, address: &str, disk_stamp: u64| {
+        cluster.advance(seconds(300), &[other]);
+        assert!(cluster.has_state(node, NodeState::Down));
+        let description =
+            v1::NodeDescription { address: address.to_owned(), disk_stamp, ..cluster.describe(node) };
+        let hello = Hello { description: Some(description), ..cluster.hello(node, process) };
+        let result = cluster.open_session_with(node, hello);
+        cluster.advance(seconds(1), &[other]);
+        result.map(drop)
+    };
+    start_alone(&mut cluster, "original", "10.0.0.1", 50).unwrap();
+    let refusal = Err(SessionRefusal::Duplicate("n0".to_owned()));
+    assert_eq!(start_alone(&mut cluster, "copy", "10.0.0.9", 49), refusal);
+    assert_eq!(start_alone(&mut cluster, "snapshot", "10.0.0.1", 49), refusal);
+    assert_eq!(cluster.state.node(node).unwrap().refused_copies.len(), 2);
+    start_alone(&mut cluster, "moved", "10.0.0.2", 50).expect("it only has a new address");
+
+    cluster.execute(Command::ForgetNodeCopies { node });
+    start_alone(&mut cluster, "copy", "10.0.0.9", 49).expect("an admin has chosen it");
+    start_alone(&mut cluster, "downgraded", "10.0.0.9", 0).expect("it has no stamp");
+}
