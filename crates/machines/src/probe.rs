@@ -6,6 +6,8 @@
 //! neighbours, so the effort grows linearly with the nodes. The first round tests the basics. The second
 //! round only runs the tests whose prerequisites have passed, so that a fault is reported with its cause.
 //!
+//! A silent cluster starts no observers. There, only what containers do among themselves is tested.
+//!
 //! The test needs no registry, and works for every processor: its image has only data and links, and the
 //! containers run the busybox of their node.
 
@@ -60,6 +62,8 @@ pub(super) struct Outcome {
     pub(super) findings: Vec<Finding>,
     /// Names of the nodes on which a container has run.
     tested: Vec<String>,
+    /// True if published ports were tested through other nodes.
+    has_ports: bool,
     /// True if a proxy has served a route.
     has_routes: bool,
     /// True if all nodes have built an image, and resolved a name in it.
@@ -69,9 +73,13 @@ pub(super) struct Outcome {
 impl Outcome {
     /// Describes what the test has proven, if anything.
     pub(super) fn describe_success(&self) -> Option<String> {
-        let parts = [(", routes", self.has_routes), (", builds", self.has_builds)];
+        let parts = [
+            (", published ports", self.has_ports),
+            (", routes", self.has_routes),
+            (", builds", self.has_builds),
+        ];
         let parts: String = parts.into_iter().filter(|(_, works)| *works).map(|(name, _)| name).collect();
-        let rest = format!("these also work: names, published ports{parts}");
+        let rest = format!("these also work: names{parts}");
         match &self.tested[..] {
             _ if self.findings.iter().any(|finding| finding.is_problem) => None,
             [] => None,
@@ -96,15 +104,12 @@ pub(super) async fn test_network(client: &Client, nodes: &[&Node]) -> Result<Out
     if nodes.is_empty() {
         return Ok(Outcome::default());
     }
-    // The observers need the network of their node, which the new nodes of a silent cluster give to nobody.
-    let problems = list_problems(client, "").await.unwrap_or_default().problems;
-    if problems.iter().any(|problem| problem.kind() == Some(wharf_problems::Kind::ClusterSilent)) {
-        let skipped = Finding::warning("the network", "it was not tested, because the cluster is silent");
-        return Ok(Outcome { findings: vec![skipped], ..Outcome::default() });
-    }
+    let problems = list_problems(client, "").await?.problems;
+    let is_isolated =
+        problems.iter().any(|problem| problem.kind() == Some(wharf_problems::Kind::ClusterSilent));
     remove_abandoned_stacks(client).await?;
     let stack = format!("{STACK_PREFIX}{}", &uuid::Uuid::new_v4().simple().to_string()[..RANDOM_DIGITS]);
-    let outcome = Probe { client, nodes, stack: &stack }.run().await;
+    let outcome = Probe { client, nodes, stack: &stack, is_isolated }.run().await;
     if let Err(failure) = remove_stack(client, &stack).await
         && outcome.is_ok()
     {
@@ -135,6 +140,8 @@ struct Probe<'a> {
     client: &'a Client,
     nodes: &'a [&'a Node],
     stack: &'a str,
+    /// True in a silent cluster, where no container gets the network of its node, or reaches the outside.
+    is_isolated: bool,
 }
 
 /// The two containers of the test on one node.
@@ -144,8 +151,8 @@ struct Station<'a> {
     node: &'a Node,
     /// Has a web server, a published port and a route.
     server: &'a Task,
-    /// Has the network of the node, and so sees what the node's programs see.
-    observer: &'a Task,
+    /// Has the network of the node, and so sees what the node's programs see. `None` in a silent cluster.
+    observer: Option<&'a Task>,
     /// Published port.
     port: u32,
 }
@@ -153,6 +160,12 @@ struct Station<'a> {
 impl Station<'_> {
     fn report(&self, text: &str) -> Finding {
         Finding::problem(&format!("node {}", self.node.name), text)
+    }
+
+    /// Returns whether a script succeeds in the network of the node. Without an observer, it does not.
+    async fn succeeds_on_node(&self, script: &str) -> Result<bool> {
+        let Some(observer) = self.observer else { return Ok(false) };
+        Ok(session::run_script(self.client, observer, script, &[]).await?.code == 0)
     }
 
     fn get_address(&self) -> &str {
@@ -205,9 +218,9 @@ impl Probe<'_> {
         mut outcome: Outcome,
     ) -> Result<Outcome> {
         // `resolving` has positions in `stations`. If any connection has failed, the tests that need
-        // connections get empty lists.
+        // connections get empty lists. So do ports and routes if there are no observers.
         let resolving = &basics.resolving[..];
-        let connected = if basics.is_connected { stations } else { &[] };
+        let connected = if basics.is_connected && !self.is_isolated { stations } else { &[] };
         let connected_and_resolving = if basics.is_connected { resolving } else { &[] };
         // Returns the station that is `step` places further in the ring.
         let find_next = |position: usize, step: usize| &stations[(position + step) % stations.len()];
@@ -223,12 +236,12 @@ impl Probe<'_> {
             run_all((0..connected.len()).map(test_port)),
             self.test_routes(connected),
         )?;
-        let has_builds = names.iter().all(Vec::is_empty);
+        let has_builds = !self.is_isolated && names.iter().all(Vec::is_empty);
         outcome.findings.extend(names.into_iter().flatten());
         outcome.findings.extend(services.into_iter().flatten());
         outcome.findings.extend(ports.into_iter().flatten());
         outcome.findings.extend(routes.findings);
-        Ok(Outcome { has_routes: routes.has_routes, has_builds, ..outcome })
+        Ok(Outcome { has_ports: !connected.is_empty(), has_routes: routes.has_routes, has_builds, ..outcome })
     }
 
     /// Returns the station of a node, or a finding that says why its containers cannot be used.
@@ -257,7 +270,7 @@ impl Probe<'_> {
             }
         };
         let server = find_task(&format_server_name(node))?;
-        let observer = find_task(&format_observer_name(node))?;
+        let observer = if self.is_isolated { None } else { Some(find_task(&format_observer_name(node))?) };
         let service = services.iter().find(|service| service.name == server.service);
         let container =
             service.and_then(|service| service.spec.as_ref()?.template.as_ref()?.container.as_ref());
@@ -331,9 +344,12 @@ impl Probe<'_> {
             // The route is plain HTTP, so that the cluster orders no certificate for it.
             server["x-wharf-route"] =
                 json!(format!("http://{}:{SERVER_PORT}", format_route_host(node, self.stack)));
-            let mut observer = create_service(node, "true");
-            observer["network_mode"] = json!("host");
-            services.extend([(format_server_name(node), server), (format_observer_name(node), observer)]);
+            services.insert(format_server_name(node), server);
+            if !self.is_isolated {
+                let mut observer = create_service(node, "true");
+                observer["network_mode"] = json!("host");
+                services.insert(format_observer_name(node), observer);
+            }
         }
         json!({"services": services}).to_string()
     }
@@ -345,8 +361,8 @@ impl Probe<'_> {
         loop {
             let tasks = into_tasks(self.client.get(&request).await?);
             let settled = tasks.iter().filter(|task| is_started(task) || is_final(task)).count();
-            // Each node has two tasks: its server and its observer.
-            if settled >= 2 * self.nodes.len() || Instant::now() > deadline {
+            let tasks_per_node = if self.is_isolated { 1 } else { 2 };
+            if settled >= tasks_per_node * self.nodes.len() || Instant::now() > deadline {
                 return Ok(tasks);
             }
             sleep(POLL_INTERVAL).await;

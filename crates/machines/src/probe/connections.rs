@@ -84,14 +84,14 @@ impl Station<'_> {
         entry: &Station<'_>,
         third: Option<&Station<'_>>,
     ) -> Result<Option<Finding>> {
-        let address = entry.find_own_address().await?;
+        let Some(observer) = entry.observer else { return Ok(None) };
+        let address = entry.find_own_address(observer).await?;
         let url = |port: u32| format!("http://{address}:{port}/small");
-        let mut works = self.reaches(entry.observer, &[&url(self.port)]).await?;
+        let mut works = self.reaches(observer, &[&url(self.port)]).await?;
         if works && entry.node.id != self.node.id {
-            let fetch_from_outside = async |port: u32| match third {
+            let fetch_from_outside = async |port: u32| match third.and_then(|third| third.observer) {
                 Some(third) => {
-                    self.fetch(third.observer, &[&format!("http://{}:{port}/small", entry.get_address())])
-                        .await
+                    self.fetch(third, &[&format!("http://{}:{port}/small", entry.get_address())]).await
                 }
                 None => Ok(fetch_from_here(entry.get_address(), port).await),
             };
@@ -119,10 +119,10 @@ impl Station<'_> {
 
     /// Sends a request through this node's proxy to the task of another station.
     pub(super) async fn test_route(&self, to: &Station<'_>, port: u32) -> Result<Option<Finding>> {
+        let Some(observer) = self.observer else { return Ok(None) };
         let url = format!("http://127.0.0.1:{port}/small");
         let header = format!("Host: {}", to.format_route_host());
-        let fetch =
-            async || run_script(self.client, self.observer, FETCH, &[&url, "--header", &header]).await;
+        let fetch = async || run_script(self.client, observer, FETCH, &[&url, "--header", &header]).await;
         let reply = retry(fetch, |reply| reply.code == 0).await?;
         let answer = reply.to_text();
         let text = format!(
@@ -137,8 +137,8 @@ impl Station<'_> {
 
     /// Returns an address at which the node reaches itself. The advertised one may be the address of a NAT
     /// gateway.
-    async fn find_own_address(&self) -> Result<&str> {
-        let links = run_script(self.client, self.observer, "busybox ip -4 address", &[]).await?.to_text();
+    async fn find_own_address(&self, observer: &Task) -> Result<&str> {
+        let links = run_script(self.client, observer, "busybox ip -4 address", &[]).await?.to_text();
         let address = self.get_address();
         Ok(if links.contains(&format!("inet {address}/")) { address } else { "127.0.0.1" })
     }
@@ -159,7 +159,7 @@ impl Station<'_> {
     /// Returns whether any of the node's files `/proc/sys/net/ipv4/PATTERN` contains this value.
     async fn has_setting(&self, pattern: &str, value: &str) -> Result<bool> {
         let script = format!("busybox grep -qx {value} /proc/sys/net/ipv4/{pattern}");
-        Ok(run_script(self.client, self.observer, &script, &[]).await?.code == 0)
+        self.succeeds_on_node(&script).await
     }
 
     /// Repeats a request until it succeeds, or for a while.

@@ -77,7 +77,7 @@ impl Station<'_> {
         }
         // Find out whether a program listens on UDP port 53 (0x35) of all addresses.
         let script = "busybox cat /proc/net/udp /proc/net/udp6 | busybox grep -qE '^ *[0-9]+: 0+:0035 '";
-        let has_other_server = run_script(self.client, self.observer, script, &[]).await?.code == 0;
+        let has_other_server = self.succeeds_on_node(script).await?;
         let cause = match (answer, has_other_server) {
             (Answer::Silence, false) => {
                 "the node's name server does not answer; let the node's firewall accept DNS from the links wh* (INPUT)"
@@ -100,8 +100,9 @@ impl Station<'_> {
     ///
     /// It is only a warning if the node itself resolves no names, or if it cannot build.
     pub(super) async fn test_other_names(&self) -> Result<Vec<Finding>> {
+        let Some(observer) = self.observer else { return Ok(Vec::new()) };
         let name = self.node.description.as_ref().map_or("", |machine| &machine.hostname);
-        let node_resolves = self.look_up(self.observer, name).await?.is_valid();
+        let node_resolves = self.look_up(observer, name).await?.is_valid();
         let look_up = async || self.look_up(self.server, name).await;
         if node_resolves && !retry(look_up, |answer| answer.is_valid()).await?.is_valid() {
             return Ok(vec![self.report(
