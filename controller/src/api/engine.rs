@@ -16,9 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{access::gate::Caller, base::data_dir::DataDir};
 use wharf_engine::{bind_socket, serve_socket};
-use wharf_identity::{
-    CredentialsCell, Protocols, TlsError, TlsIncoming, server_config, tls_incoming_of_member,
-};
+use wharf_identity::{CredentialsCell, Protocols, TlsError, TlsIncoming, TlsPorts, server_config};
 
 pub(crate) use endpoint::Endpoint;
 pub(crate) use tunnel::EngineService;
@@ -75,6 +73,7 @@ pub(crate) async fn serve(
     listeners: Listeners,
     from_grpc_port: TlsIncoming,
     cell: &CredentialsCell,
+    ports: &TlsPorts,
     stopping: CancellationToken,
 ) -> Result<(), TlsError> {
     let on_tcp = endpoint.clone();
@@ -82,7 +81,7 @@ pub(crate) async fn serve(
     let tcp = async {
         if let Some(listener) = listeners.tcp {
             let config = server_config(cell, Protocols::Http1)?;
-            serve_tcp(on_tcp, tls_incoming_of_member(listener, config, Some(cell.clone())), &stopping).await;
+            serve_tcp(on_tcp, ports.accept(listener, config, Some(cell.clone())), &stopping).await;
         }
         Ok::<(), TlsError>(())
     };

@@ -38,8 +38,7 @@ use crate::{
     features,
 };
 use wharf_identity::{
-    CredentialsCell, Protocols, ServerStream, anonymous_grpc_server, grpc_server, server_config,
-    tls_incoming_of_member,
+    CredentialsCell, Protocols, ServerStream, TlsPorts, anonymous_grpc_server, grpc_server, server_config,
 };
 use wharf_proto::v1::{
     agent_api_server::AgentApiServer, certificate_api_server::CertificateApiServer,
@@ -58,6 +57,7 @@ pub(crate) async fn serve(
     docker: engine::Listeners,
     (collector, metrics_port): (Arc<Collector>, Option<TcpListener>),
     credentials: CredentialsCell,
+    ports: TlsPorts,
 ) -> Result<()> {
     let protocols = if docker.uses_grpc_port { Protocols::All } else { Protocols::Http2AndRaft };
     let config = server_config(&credentials, protocols)?;
@@ -81,7 +81,7 @@ pub(crate) async fn serve(
         .prepare();
     let stopping = core.stopping.clone();
     let gate = Gate::new(routes, core.clone());
-    let incoming = tls_incoming_of_member(listener, config, Some(credentials.clone()));
+    let incoming = ports.accept(listener, config, Some(credentials.clone()));
     // `split` returns the connections that meet the condition, and the remaining ones.
     let (authenticated, anonymous) = incoming.split(|stream| stream.peer().leaf().is_some());
     let (peers, api_clients) = authenticated.split(ServerStream::is_for_raft);
@@ -99,8 +99,8 @@ pub(crate) async fn serve(
     let main_server = grpc_server().serve_with_incoming_shutdown(gate.clone(), grpc_clients, stopped());
     let anonymous_server = anonymous_grpc_server().serve_with_incoming_shutdown(gate, anonymous, stopped());
     let grpc = async { tokio::try_join!(main_server, anonymous_server).context("the server failed") };
-    let endpoint = engine::serve(engine, docker, docker_clients, &credentials, stopping).err_into();
-    let metrics = metrics::serve(collector, console, metrics_port).err_into();
+    let endpoint = engine::serve(engine, docker, docker_clients, &credentials, &ports, stopping).err_into();
+    let metrics = metrics::serve(collector, console, metrics_port, &ports).err_into();
     tokio::try_join!(grpc, endpoint, metrics)?;
     Ok(())
 }

@@ -4,17 +4,12 @@
 use std::{
     io::{BufWriter, stdout},
     process::ExitCode,
-    time::Duration,
 };
 use wharf_units::text::clean_message;
 
 use anyhow::Context;
-use backon::{ConstantBuilder, Retryable};
 use clap::{CommandFactory, FromArgMatches};
-use tokio::{
-    net::TcpListener,
-    signal::unix::{SignalKind, signal},
-};
+use tokio::signal::unix::{SignalKind, signal};
 use tracing_subscriber::EnvFilter;
 
 use crate::{
@@ -96,18 +91,5 @@ async fn run(settings: Settings, stop: impl Future<Output = ()>) -> anyhow::Resu
             StopReason::Stopped => return Ok(()),
             StopReason::ClusterReplaced => tracing::info!("starting again to serve the restored cluster"),
         }
-        wait_for_ports(&settings).await;
-    }
-}
-
-/// Waits until the stopped controller's listeners are closed. Tasks of their own hold them a little longer,
-/// and so does a child process that is just starting.
-async fn wait_for_ports(settings: &Settings) {
-    let backoff = ConstantBuilder::new().with_delay(Duration::from_millis(20)).with_max_times(100);
-    for address in
-        [Some(settings.listen), settings.docker_listen, settings.metrics_listen].into_iter().flatten()
-    {
-        // The next start reports a port that another program has.
-        let _ = (|| TcpListener::bind(address)).retry(backoff).await;
     }
 }

@@ -41,7 +41,7 @@ use crate::{
     replica::Replica,
 };
 use wharf_cluster::{command::Command, ids::ControllerId};
-use wharf_identity::{Credentials, CredentialsCell};
+use wharf_identity::{Credentials, CredentialsCell, TlsPorts};
 
 /// Longest time that a stopping leader waits for its successor to take over.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -97,6 +97,7 @@ pub struct Controller {
     /// Current certificate and key. A renewal replaces them.
     credentials: CredentialsCell,
     server: JoinHandle<Result<()>>,
+    ports: TlsPorts,
     background_tasks: Vec<JoinHandle<()>>,
     raft: RaftThread,
 }
@@ -135,8 +136,10 @@ impl Controller {
         let collector =
             metrics::Collector::new(core.clone(), credentials.clone(), data_dir.path().to_owned());
         let metrics = (collector, metrics::open_port(settings.metrics_listen).await);
-        let server =
-            tokio::spawn(server::serve(core.clone(), listener, docker, metrics, credentials.clone()));
+        let ports = TlsPorts::default();
+        let serving =
+            server::serve(core.clone(), listener, docker, metrics, credentials.clone(), ports.clone());
+        let server = tokio::spawn(serving);
         let monitor = PeerMonitor {
             own_id: id,
             raft: core.raft.clone(),
@@ -158,7 +161,7 @@ impl Controller {
             tokio::spawn(status::request_reports(monitor.clone())),
             tokio::spawn(search::find_moved_controllers(monitor, settings.start.list_addresses())),
         ];
-        let controller = Controller { core, address, credentials, server, background_tasks, raft };
+        let controller = Controller { core, address, credentials, server, ports, background_tasks, raft };
         if let Some(command) = init_command
             && let Err(error) =
                 bootstrap::commit_init_command(&controller.core, &settings, &data_dir, command).await
@@ -242,14 +245,15 @@ impl Controller {
     /// # Errors
     /// When the replica failed.
     pub async fn stop_without_transfer(self) -> Result<()> {
-        let Controller { core, mut server, background_tasks, raft, .. } = self;
+        let Controller { core, mut server, ports, background_tasks, raft, .. } = self;
         core.stopping.cancel();
         if !server.is_finished() && tokio::time::timeout(CLOSE_TIMEOUT, &mut server).await.is_err() {
             server.abort();
-            // Waits for the end of the tokio task, which frees the port. The result only says that it was
-            // aborted.
+            // The result only says that it was aborted.
             let _ = server.await;
         }
+        // The next start needs the ports.
+        ports.wait_until_closed().await;
         for task in background_tasks {
             task.abort();
             // An aborted tokio task runs on until its next `await`. Wait for that, or it could still

@@ -64,7 +64,9 @@ pub use peer::{Peer, require_role};
 pub use renew::{RenewError, confirm_authority, renew, spawn_renewal};
 pub use repository_key::RepositoryKey;
 pub use role::{Identity, IdentityError, Role};
-pub use serve::{TlsIncoming, anonymous_grpc_server, grpc_server, tls_incoming, tls_incoming_of_member};
+pub use serve::{
+    TlsIncoming, TlsPorts, anonymous_grpc_server, grpc_server, tls_incoming, tls_incoming_of_member,
+};
 pub use server_stream::ServerStream;
 pub use store::{IdentityDirectory, StoreError};
 pub use tcp::{TcpMonitor, TcpState};

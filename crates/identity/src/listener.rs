@@ -9,7 +9,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, AsRawFd};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -51,6 +51,14 @@ pub struct Listener {
     tcp: TcpListener,
     max_anonymous: usize,
     table: Arc<Mutex<AnonymousConnections>>,
+}
+
+impl Drop for Listener {
+    /// Frees the port at once, even if a child process that is just starting has a copy of the descriptor.
+    fn drop(&mut self) {
+        // SAFETY: the call takes only numbers, and the descriptor is still open.
+        unsafe { libc::shutdown(self.tcp.as_raw_fd(), libc::SHUT_RDWR) };
+    }
 }
 
 impl Listener {

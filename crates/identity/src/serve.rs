@@ -13,6 +13,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 use tokio_stream::Stream;
+use tokio_util::task::TaskTracker;
 use tonic::transport::Server;
 use tracing::{debug, warn};
 
@@ -86,10 +87,32 @@ pub fn tls_incoming_of_member(
     config: Arc<ServerConfig>,
     cell: Option<CredentialsCell>,
 ) -> TlsIncoming {
-    let (ready, accepted) = mpsc::channel(QUEUE_CAPACITY);
-    let listener = Listener::new(listener, Listener::MAX_ANONYMOUS);
-    tokio::spawn(accept_all(listener, TlsAcceptor::from(config), cell, ready));
-    TlsIncoming { accepted }
+    TlsPorts::default().accept(listener, config, cell)
+}
+
+/// Ports of a server that has to know when they are free again. A task of its own holds each one.
+#[derive(Clone, Debug, Default)]
+pub struct TlsPorts(TaskTracker);
+
+impl TlsPorts {
+    /// Accepts connections like [`tls_incoming_of_member`].
+    pub fn accept(
+        &self,
+        listener: TcpListener,
+        config: Arc<ServerConfig>,
+        cell: Option<CredentialsCell>,
+    ) -> TlsIncoming {
+        let (ready, accepted) = mpsc::channel(QUEUE_CAPACITY);
+        let listener = Listener::new(listener, Listener::MAX_ANONYMOUS);
+        self.0.spawn(accept_all(listener, TlsAcceptor::from(config), cell, ready));
+        TlsIncoming { accepted }
+    }
+
+    /// Waits until all streams of connections have been dropped, and their ports are free.
+    pub async fn wait_until_closed(&self) {
+        self.0.close();
+        self.0.wait().await;
+    }
 }
 
 /// Returns a gRPC server with keepalive, which detects vanished clients, and with windows for many streams.

@@ -34,7 +34,7 @@ use wharf_cluster::{
     access::{Action, Rights},
     state::State,
 };
-use wharf_identity::{Protocols, Role, Throttle, TlsError, server_config, tls_incoming_of_member};
+use wharf_identity::{Protocols, Role, Throttle, TlsError, TlsPorts, server_config};
 use wharf_metrics::{Labels, Page};
 use wharf_proto::v1::ClusterUsage;
 
@@ -62,12 +62,12 @@ pub(crate) async fn serve(
     collector: Arc<Collector>,
     console: Arc<Console>,
     listener: Option<TcpListener>,
+    ports: &TlsPorts,
 ) -> Result<(), TlsError> {
     let Some(listener) = listener else { return Ok(()) };
     let cell = &collector.credentials;
     let stopping = &collector.core.stopping;
-    let mut connections =
-        tls_incoming_of_member(listener, server_config(cell, Protocols::Http1)?, Some(cell.clone()));
+    let mut connections = ports.accept(listener, server_config(cell, Protocols::Http1)?, Some(cell.clone()));
     let logins = Arc::new(Throttle::default());
     while let Some(Some(Ok(stream))) = stopping.run_until_cancelled(connections.next()).await {
         let collector = collector.clone();
