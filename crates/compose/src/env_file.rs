@@ -2,6 +2,8 @@
 
 use std::{borrow::Cow, collections::BTreeMap};
 
+use thiserror::Error;
+
 use crate::interpolate::{InterpolationError, Variables, substitute};
 
 /// Largest size of all values of a file in bytes. A short line can repeat the long value of an earlier line.
@@ -106,23 +108,33 @@ pub(crate) fn parse(text: &str, format: Format, outer: &Variables) -> Result<Env
     Ok(file)
 }
 
+/// Reason why a text is no list of variables. It quotes no line, because that may be a secret.
+#[derive(Debug, PartialEq, Eq, Error)]
+#[allow(missing_docs, reason = "the messages explain the fields")]
+pub enum VariablesError {
+    /// A line has invalid syntax.
+    #[error("line {line}: {message}{}", .hint.map(|hint| format!("; {hint}")).unwrap_or_default())]
+    Syntax { line: usize, message: String, hint: Option<&'static str> },
+    /// A line has only a name.
+    #[error("write line {line} as NAME=VALUE")]
+    NoValue { line: usize },
+    /// A value needs a variable that the text does not set.
+    #[error("line {line} uses an unset variable; to keep a $, put the value in single quotes")]
+    UnsetVariable { line: usize },
+}
+
 /// Returns the variables of a text in the format of `.env`, which has no environment to take values from.
 ///
 /// # Errors
-/// If a line is invalid, or needs a variable that the text does not set. The message has only the number of
-/// the line, because that may be a secret.
-pub fn parse_variables(text: &str) -> Result<BTreeMap<String, String>, String> {
-    let file =
-        parse(text, Format::Dotenv, &Variables::new()).map_err(|LineError { line, message, hint }| {
-            format!("line {line}: {message}{}", hint.map(|hint| format!("; {hint}")).unwrap_or_default())
-        })?;
-    if let Some(line) = file.lines_without_value.first() {
-        return Err(format!("write line {line} as NAME=VALUE"));
+/// If a line is invalid, or needs a variable that the text does not set.
+pub fn parse_variables(text: &str) -> Result<BTreeMap<String, String>, VariablesError> {
+    let file = parse(text, Format::Dotenv, &Variables::new())
+        .map_err(|LineError { line, message, hint }| VariablesError::Syntax { line, message, hint })?;
+    if let Some(&line) = file.lines_without_value.first() {
+        return Err(VariablesError::NoValue { line });
     }
-    if let Some((line, _)) = file.unset_variables.first() {
-        return Err(format!(
-            "line {line} uses an unset variable; to keep a $, put the value in single quotes"
-        ));
+    if let Some(&(line, _)) = file.unset_variables.first() {
+        return Err(VariablesError::UnsetVariable { line });
     }
     Ok(file.into_pairs().collect())
 }

@@ -38,7 +38,7 @@ mod variable_uses;
 
 pub use diagnostic::{Diagnostic, Diagnostics, Severity};
 pub use encrypted::EncryptedVariables;
-pub use env_file::parse_variables;
+pub use env_file::{VariablesError, parse_variables};
 pub use find::{DEFAULT_FILE_NAMES, ProjectFiles, find_files};
 pub use literal_values::restore_value;
 pub use load::{FileSource, LoadInput, Loaded, load, load_outline};

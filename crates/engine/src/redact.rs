@@ -97,20 +97,12 @@ fn redact_variable(variable: &mut Value) {
     }
 }
 
-/// Redacts the settings of a service as a client of Docker wrote them. They are stored as a JSON list of
-/// differences from Wharf's own description of the service (see `swarm::posted`). Each difference that
-/// mentions a field with passwords is removed, so clients see Wharf's description of these settings instead.
-/// `shows_labels` keeps the differences of labels.
-#[must_use]
-pub fn redact_written_settings(stored: &str, shows_labels: bool) -> String {
-    let Ok(mut differences) = serde_json::from_str::<Vec<Value>>(stored) else { return String::new() };
-    differences.retain(|difference| {
-        // The search is on the JSON text, so it finds names on any level.
-        let text = difference.to_string();
-        let labels = (!shows_labels).then_some(LABELS);
-        let mut fields =
-            [ENVIRONMENT, HEALTH_TEST].into_iter().chain(COMMAND_FIELDS).chain(DRIVER_FIELDS).chain(labels);
-        !fields.any(|field| text.contains(&format!("\"{field}\"")))
-    });
-    Value::from(differences).to_string()
+/// Returns whether a setting has something that would be masked. `path` has the names of the fields that lead
+/// to it.
+pub(crate) fn has_hidden_part(path: &[String], setting: &Value, shows_labels: bool) -> bool {
+    let wrap = |inner: Value, name: &String| Value::Object([(name.clone(), inner)].into_iter().collect());
+    let original = path.iter().rev().fold(setting.clone(), wrap);
+    let mut redacted = original.clone();
+    redact(&mut redacted, shows_labels);
+    redacted != original
 }

@@ -51,7 +51,7 @@ use crate::{
 pub(crate) use cluster::cluster_id;
 pub(crate) use names::stack_namespace;
 pub(crate) use nodes::join as join_nodes;
-pub use posted::read_image_name;
+pub use posted::{read_image_name, redact_written_settings};
 pub(crate) use removals::wait_for_removed_services;
 
 /// Handles all paths below `/swarm`, `/services`, `/tasks`, `/nodes`, `/secrets` and `/configs`.

@@ -102,13 +102,15 @@ fn create_request(form: &Fields, current: SourceSettings) -> Result<SetSourceReq
 
 /// Parses the variables as the editor does: like a file `.env`.
 fn parse_variables(text: &str) -> Result<BTreeMap<String, String>> {
-    let parsed = if text.len() > MAX_VARIABLES_BYTES {
-        Err(format!("have more than {} KiB", MAX_VARIABLES_BYTES >> 10))
-    } else {
-        // Browsers end the lines of a text area with CRLF.
-        wharf_compose::parse_variables(&text.replace("\r\n", "\n"))
-    };
-    parsed.map_err(|reason| Status::invalid_argument(format!("variables: {reason}")))
+    if text.len() > MAX_VARIABLES_BYTES {
+        return Err(Status::invalid_argument(format!(
+            "variables: have more than {} KiB",
+            MAX_VARIABLES_BYTES >> 10
+        )));
+    }
+    // Browsers end the lines of a text area with CRLF.
+    wharf_compose::parse_variables(&text.replace("\r\n", "\n"))
+        .map_err(|error| Status::invalid_argument(format!("variables: {error}")))
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ use serde_json::{Map, Value};
 use super::schema::ServiceSpec;
 use crate::error::ApiError;
 use crate::images::short_name;
+use crate::redact::has_hidden_part;
 
 /// Largest size of the stored differences in bytes. If they are larger, none are stored, and clients read the
 /// settings in Wharf's form.
@@ -67,6 +68,17 @@ pub fn read_image_name(image: &str, encoded: &str) -> String {
         Some(Value::String(name)) => name,
         _ => shown,
     }
+}
+
+/// Removes the stored differences that may contain passwords, so that clients see Wharf's description of these
+/// settings instead. `shows_labels` keeps those of labels. Invalid JSON becomes empty.
+#[must_use]
+pub fn redact_written_settings(encoded: &str, shows_labels: bool) -> String {
+    let Ok(mut differences) = serde_json::from_str::<Vec<Difference>>(encoded) else { return String::new() };
+    differences.retain(|Difference { path, shown, posted }| {
+        !has_hidden_part(path, shown, shows_labels) && !has_hidden_part(path, posted, shows_labels)
+    });
+    serde_json::to_string(&differences).unwrap_or_default()
 }
 
 fn apply_all(shown: ServiceSpec, differences: Vec<Difference>) -> ServiceSpec {
@@ -181,6 +193,26 @@ mod tests {
         let encoded = encode(&with_image(stored), &with_image("web:1")).unwrap();
         assert_eq!(read_image_name(stored, &encoded), "web:1");
         assert_eq!(read_image_name("docker.io/library/web:2", &encoded), "web:2");
+    }
+
+    #[test]
+    fn viewers_get_no_difference_with_a_password() {
+        let shown = spec(|_| ());
+        let posted = spec(|spec| {
+            // A value that is the name of a hidden field hides nothing.
+            spec.name = "Env".to_owned();
+            spec.labels.insert("token".to_owned(), "of-a-label".to_owned());
+            if let Some(container) = &mut spec.task_template.container_spec {
+                container.env = vec!["KEY=of-a-variable".to_owned()];
+            }
+        });
+        let encoded = encode(&shown, &posted).unwrap();
+        for shows_labels in [false, true] {
+            let redacted = redact_written_settings(&encoded, shows_labels);
+            assert!(!redacted.contains("of-a-variable") && !redacted.contains("A=1"), "{redacted}");
+            assert_eq!(redacted.contains("of-a-label"), shows_labels, "{redacted}");
+            assert_eq!(restore(shown.clone(), &redacted).name, "Env");
+        }
     }
 
     #[test]
