@@ -21,7 +21,7 @@ use wharf_proto::v1::{AssignedTask, Generation};
 
 use crate::tasks::task::Status;
 
-use database::{CONTROLLERS, FORMAT, FORMAT_RECORD, GENERATION, JOIN_ADDRESSES, REFUSED_PROCESS};
+use database::{CONTROLLERS, DISK_STAMP, FORMAT, FORMAT_RECORD, GENERATION, JOIN_ADDRESSES, REFUSED_PROCESS};
 use pending::Key;
 use writer::Writer;
 
