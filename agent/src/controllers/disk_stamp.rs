@@ -4,6 +4,7 @@
 //! the cluster knows, whatever happens to its address or its power. A copy keeps the stamp that it was made with,
 //! because only an agent with a session gets a new one.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -25,7 +26,7 @@ const INTERVAL: Duration = Duration::from_secs(3600);
 /// If the database cannot be read.
 pub(crate) fn spawn_updates(
     store: &Store,
-    worker: &Worker,
+    worker: &Arc<Worker>,
     description: &watch::Sender<NodeDescription>,
 ) -> Result<(), StoreError> {
     let stamp = store.disk_stamp()?;
@@ -34,7 +35,12 @@ pub(crate) fn spawn_updates(
     Ok(())
 }
 
-async fn renew(mut stamp: u64, store: Store, worker: Worker, description: watch::Sender<NodeDescription>) {
+async fn renew(
+    mut stamp: u64,
+    store: Store,
+    worker: Arc<Worker>,
+    description: watch::Sender<NodeDescription>,
+) {
     let mut changes = description.subscribe();
     loop {
         worker.wait_until_connected().await;
