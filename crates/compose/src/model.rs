@@ -47,9 +47,6 @@ pub struct Project {
     /// Env files that SOPS has encrypted. In the project, marks such as `<encrypted:NAME>` stand for their
     /// values.
     pub encrypted: crate::EncryptedVariables,
-    /// Names and values of the variables from env files and the environment that contain `{{`. Their authors
-    /// may not have meant a placeholder.
-    pub variables_with_braces: std::collections::BTreeSet<(String, String)>,
 }
 
 /// Named volume of the project.

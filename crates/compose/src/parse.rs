@@ -146,9 +146,7 @@ pub(crate) fn parse_project(
     let Declarations { volumes, secrets, configs, networks } = declared;
     let networks = networks::select_used_networks(networks, &services);
     let encrypted = std::mem::take(&mut session.encrypted);
-    let variables_with_braces = std::mem::take(&mut session.variables_with_braces);
-    let project =
-        Project { name, services, networks, volumes, secrets, configs, encrypted, variables_with_braces };
+    let project = Project { name, services, networks, volumes, secrets, configs, encrypted };
     volumes::warn_about_renamed_directories(&project, &root, &mut session.report);
     labels::report_warnings(&project, &definitions, &mut session.report);
     let inactive_services = disabled_services.into_iter().map(str::to_owned).collect();

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use wharf_cluster::expand::has_placeholder;
 use wharf_sops::EncryptedFile;
 use wharf_units::read_text;
 
@@ -52,8 +51,6 @@ pub(crate) struct Session<'a> {
     pub(crate) budget: Budget,
     /// Env files that SOPS has encrypted, among those read so far.
     pub(crate) encrypted: EncryptedVariables,
-    /// Variables read so far whose values contain `{{`, with these values.
-    pub(crate) variables_with_braces: BTreeSet<(String, String)>,
     /// False if a secret or config from a variable that is not set counts as empty.
     pub(crate) needs_contents: bool,
     /// Settings from the variables of the project itself.
@@ -75,16 +72,8 @@ impl<'a> Session<'a> {
             report: Report::default(),
             budget: Budget::new(TOTAL_BUDGET),
             encrypted: EncryptedVariables::default(),
-            variables_with_braces: BTreeSet::new(),
             needs_contents: true,
             orphans: OrphanSettings::default(),
-        }
-    }
-
-    /// Remembers a variable if its value may be mistaken for a placeholder.
-    fn note_braces(&mut self, name: &str, value: &str) {
-        if has_placeholder(value) {
-            self.variables_with_braces.insert((name.to_owned(), value.to_owned()));
         }
     }
 
@@ -166,9 +155,6 @@ impl<'a> Session<'a> {
                     self.report.error(pos, "the project is too large after replacing variables");
                     return None;
                 }
-                for variable in &parsed.variables {
-                    self.note_braces(&variable.name, &variable.value);
-                }
                 Some(parsed)
             }
             Err(error) => {
@@ -191,9 +177,6 @@ impl<'a> Session<'a> {
     ) -> Variables {
         if !self.spend_on_scope(outer, Pos::UNKNOWN) {
             return Variables::new();
-        }
-        for (name, value) in outer {
-            self.note_braces(name, value);
         }
         let parsed = files
             .into_iter()

@@ -11,7 +11,7 @@ use wharf_compose::{LoadInput, load, to_yaml};
 #[allow(clippy::expect_used, reason = "a failed check must stop the fuzzer")]
 pub fn check(data: &[u8]) {
     let files = |_: &Path| Ok(data.to_vec());
-    let Ok(mut loaded) = load(&input("compose.yaml"), &files) else { return };
+    let Ok(loaded) = load(&input("compose.yaml"), &files) else { return };
     let printed = to_yaml(&loaded.project).expect("a project can be printed");
     let files = |path: &Path| -> io::Result<Vec<u8>> {
         Ok(if path.ends_with("printed.yaml") { printed.clone().into_bytes() } else { data.to_vec() })
@@ -20,8 +20,6 @@ pub fn check(data: &[u8]) {
     let reloaded = load(&LoadInput { env_files: Some(Vec::new()), ..input("printed.yaml") }, &files);
     let reloaded =
         reloaded.unwrap_or_else(|error| panic!("cannot load the printed project: {error}\n{printed}"));
-    // The printed text does not say which values came from variables.
-    loaded.project.variables_with_braces.clear();
     assert_eq!(reloaded.project, loaded.project, "{printed}");
 }
 

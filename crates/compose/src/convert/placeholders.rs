@@ -2,23 +2,20 @@
 
 use super::compose;
 use std::collections::BTreeMap;
-use wharf_cluster::expand::{Field, NAMESPACE_LABEL, Part, has_placeholder, parse_parts};
+use wharf_cluster::expand::{Field, NAMESPACE_LABEL, Part, parse_parts};
 
 /// Maximum length of a placeholder in a warning, in characters.
 const MAX_PLACEHOLDER_LENGTH: usize = 60;
+/// Objects that Swarm's placeholders read. Braces without them are part of a password, or of a template for the
+/// container's own program.
+const SWARM_OBJECTS: [&str; 3] = [".Service.", ".Task.", ".Node."];
 
-/// Returns a warning for each placeholder that Swarm does not support. As in Compose, the text that contains
-/// it is passed to the containers unchanged.
-///
-/// No warning quotes the value of a variable, which may be a password.
+/// Returns a warning for each placeholder that is meant for Swarm, but not supported. As in Compose, the
+/// text that contains it is passed to the containers unchanged.
 pub fn find_unknown_placeholders(project: &compose::Project) -> Vec<compose::Diagnostic> {
     let mut warnings = Vec::new();
     for (name, service) in &project.services {
         for (field, text) in list_texts_with_placeholders(service) {
-            let mut variables = project.variables_with_braces.iter();
-            if !has_placeholder(text) || variables.any(|(_, value)| text.contains(value.as_str())) {
-                continue;
-            }
             if let Some(reason) = explain_unknown(text, &service.deploy.labels) {
                 let hint = "the text is passed to the containers unchanged".to_owned();
                 warnings.push(warning(format!("services.{name}.{field}: {reason}"), hint));
@@ -47,8 +44,9 @@ fn list_texts_with_placeholders(service: &compose::Service) -> impl Iterator<Ite
 /// Returns the reason why the placeholders in a string are not expanded, or `None` if they are. Unclosed
 /// braces are not a placeholder.
 fn explain_unknown(text: &str, labels: &BTreeMap<String, String>) -> Option<String> {
+    let is_for_swarm = |placeholder: &str| SWARM_OBJECTS.iter().any(|object| placeholder.contains(object));
     match parse_parts(text) {
-        Err(placeholder) if placeholder.ends_with("}}") => {
+        Err(placeholder) if placeholder.ends_with("}}") && is_for_swarm(placeholder) => {
             let placeholder: String = placeholder.chars().take(MAX_PLACEHOLDER_LENGTH).collect();
             Some(format!("{placeholder} is not a supported template"))
         }
@@ -102,7 +100,6 @@ services:
             warnings,
             [
                 "services.web.environment.OTHER: the template refers to the label \"absent\", which is not in deploy.labels",
-                "services.web.environment.RULE: {{ normalize .Name }} is not a supported template",
                 "services.web.volumes: {{.Service.Nam}} is not a supported template",
             ]
         );
