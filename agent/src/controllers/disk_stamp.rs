@@ -1,8 +1,8 @@
 //! Stamps the disk, so that the leader can tell an older copy of this machine from the machine itself.
 //!
-//! The stamp only grows, and is on the disk before it is reported. So the machine never has a smaller one than
-//! the cluster knows, whatever happens to its address or its power. A copy keeps the stamp that it was made with,
-//! because only an agent with a session gets a new one.
+//! The stamp only grows, and is on the disk before it is reported. So the machine never has a smaller one
+//! than the cluster knows, whatever happens to its address or its power. A copy keeps the stamp that it was
+//! made with, because only an agent with a session gets a new one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,8 +16,8 @@ use crate::store::{Store, StoreError};
 use crate::tasks::task::now_millis;
 use crate::worker::Worker;
 
-/// Longest time between two stamps, and so the age from which a copy is recognized after a crash of the original.
-/// Each stamp is a write in the cluster's log.
+/// Longest time between two stamps, and so the age from which a copy is recognized after a crash of the
+/// original. Each stamp is a write in the cluster's log.
 const INTERVAL: Duration = Duration::from_secs(3600);
 
 /// Adds the stamp to the description, and renews it with the first session, regularly, and at a shutdown.

@@ -24,10 +24,12 @@ pub struct UserLimits {
 }
 
 impl UserLimits {
-    /// Returns whether the user may read an image. The exact name decides, or else the longest key that matches.
+    /// Returns whether the user may read an image. The exact name decides, or else the longest key that
+    /// matches.
     fn may_read(&self, name: &ImageName) -> bool {
         let (host, repository) = (name.registry(), name.repository());
-        // `shop-*` is for names such as `shop-web`, and not for those of the stack `shop-eu`, such as `shop-eu/web`.
+        // `shop-*` is for names such as `shop-web`, and not for those of the stack `shop-eu`, such as
+        // `shop-eu/web`.
         let shortest = repository.find('/').map_or(0, |slash| slash + 1);
         let prefixes = (shortest..=repository.len()).rev().filter_map(|end| repository.get(..end));
         let mut keys = std::iter::once(format!("{host}/{repository}"))

@@ -46,8 +46,8 @@ pub fn check_image_read(state: &State, rights: &Rights, read: ImageRead<'_>) -> 
     }
 }
 
-/// Returns the rule for [`ImageRead::Pull`] as a table, for the node of a user's build: only that learns which
-/// images the Dockerfile names.
+/// Returns the rule for [`ImageRead::Pull`] as a table, for the node of a user's build: only that learns
+/// which images the Dockerfile names.
 ///
 /// A key is `REGISTRY/REPOSITORY`, or the beginning of such names followed by a star, which stands for any
 /// text. In a repository without a slash, it stands for no slash. The exact name decides whether the user may
@@ -139,8 +139,8 @@ fn check_unknown_owner(rights: &Rights, name: &str) -> Result<(), Refusal> {
     })
 }
 
-/// Returns the cluster's repositories with the images of the services that the user may enter. So a stack keeps
-/// what it runs, whoever has given it that image.
+/// Returns the cluster's repositories with the images of the services that the user may enter. So a stack
+/// keeps what it runs, whoever has given it that image.
 fn list_own_repositories<'a>(state: &'a State, rights: &'a Rights) -> impl Iterator<Item = &'a str> {
     state
         .services()

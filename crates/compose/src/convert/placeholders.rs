@@ -6,8 +6,8 @@ use wharf_cluster::expand::{Field, NAMESPACE_LABEL, Part, parse_parts};
 
 /// Maximum length of a placeholder in a warning, in characters.
 const MAX_PLACEHOLDER_LENGTH: usize = 60;
-/// Objects that Swarm's placeholders read. Braces without them are part of a password, or of a template for the
-/// container's own program.
+/// Objects that Swarm's placeholders read. Braces without them are part of a password, or of a template for
+/// the container's own program.
 const SWARM_OBJECTS: [&str; 3] = [".Service.", ".Task.", ".Node."];
 
 /// Returns a warning for each placeholder that is meant for Swarm, but not supported. As in Compose, the

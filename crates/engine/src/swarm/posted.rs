@@ -70,8 +70,8 @@ pub fn read_image_name(image: &str, encoded: &str) -> String {
     }
 }
 
-/// Removes the stored differences that may contain passwords, so that clients see Wharf's description of these
-/// settings instead. `shows_labels` keeps those of labels. Invalid JSON becomes empty.
+/// Removes the stored differences that may contain passwords, so that clients see Wharf's description of
+/// these settings instead. `shows_labels` keeps those of labels. Invalid JSON becomes empty.
 #[must_use]
 pub fn redact_written_settings(encoded: &str, shows_labels: bool) -> String {
     let Ok(mut differences) = serde_json::from_str::<Vec<Difference>>(encoded) else { return String::new() };

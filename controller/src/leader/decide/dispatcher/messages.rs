@@ -46,7 +46,8 @@ pub enum SessionRefusal {
     /// responds. Try again in a moment.
     #[error("it is not clear yet whether this node's previous session is still active")]
     Undecided,
-    /// The node has a newer disk, or another agent, which responds or did so at an earlier attempt of this one.
+    /// The node has a newer disk, or another agent, which responds or did so at an earlier attempt of this
+    /// one.
     #[error(
         "another agent has the identity of node {0}, or had it later, so this machine's data directory is a copy: \
          reset it \
