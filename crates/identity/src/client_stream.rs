@@ -92,6 +92,20 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_closed_port_is_free_even_if_a_child_process_has_its_descriptor() {
+        let now = SystemTime::now();
+        let server =
+            CredentialsCell::new(issue(&Authority::create("c1", now).unwrap(), Role::Controller, now));
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let _of_child = std::os::fd::AsFd::as_fd(&listener).try_clone_to_owned().unwrap();
+        let ports = crate::TlsPorts::default();
+        drop(ports.accept(listener, server_config(&server, Protocols::Http2).unwrap(), /* cell */ None));
+        ports.wait_until_closed().await;
+        TcpListener::bind(address).await.unwrap();
+    }
+
+    #[tokio::test]
     async fn a_rejection_after_the_handshake_has_a_reason() {
         let now = SystemTime::now();
         let authority = Authority::create("c1", now).unwrap();

@@ -134,6 +134,8 @@ fn the_repository_and_its_password_bring_the_cluster_back_on_new_machines() {
     let outside = serve_outside(&cluster);
     let call = || cluster.fetch_from_task("shop/db", &outside);
     assert_eq!(call(), None, "a drill reaches the outside");
+    let report = String::from_utf8_lossy(&cluster.run(&["doctor"]).stdout).into_owned();
+    assert!(report.contains("these also work: names\n"), "the network is tested in a drill, too: {report}");
     cluster.expect_refusal("node label a1 wharf.outside=mail.test", "is not an address");
     cluster.run_line(&format!("node label a1 wharf.outside={}", cluster.client_host().address));
     wait_until("the allowed address answers", 60, call, Option::is_some);
