@@ -49,10 +49,9 @@ pub enum SessionRefusal {
     /// The node has a newer disk, or another agent, which responds or did so at an earlier attempt of this
     /// one.
     #[error(
-        "another agent has the identity of node {0}, or had it later, so this machine's data directory is a copy: \
-         reset it \
-         (wharf-agent reset --yes) and let this machine join again with a token; if this machine is to be \
-         the node, stop the other one, and follow the problem node-copied"
+        "another agent has the identity of node {0}, or has newer data, so this machine's data directory is a \
+         copy: reset it (wharf-agent reset --yes) and let this machine join again with a token; if this \
+         machine is to be the node, stop the other one, and follow the problem node-copied"
     )]
     Duplicate(String),
     /// The machine no longer has the address at which other nodes reach it. Without a session the node is
