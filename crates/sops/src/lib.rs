@@ -3,14 +3,14 @@
 //!
 //! The crate reads no files. Its errors contain no decrypted text.
 
-mod age;
 mod file;
+mod keys;
 mod read;
 mod tree;
 mod write;
 
-pub use age::{Identity, unlock};
 pub use file::{DataKey, EncryptedFile, Format, Variable, is_encrypted_value};
+pub use keys::{Identity, unlock};
 
 /// Reason why a file cannot be read or decrypted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -115,7 +115,7 @@ fn create_command(
     mut identities: Vec<Identity>,
 ) -> Result<Command, Status> {
     if identities.is_empty() {
-        identities.push(Identity::generate().map_err(|error| Status::internal(error.to_string()))?);
+        identities.push(Identity::generate());
     }
     let text: String = identities.iter().map(|identity| identity.format_secret() + "\n").collect();
     let kind = FileKind::Secret;

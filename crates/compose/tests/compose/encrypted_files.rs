@@ -56,7 +56,7 @@ fn resolve(spec: &StackSpec, secrets: &BTreeMap<String, Vec<u8>>, service: &str)
 #[test]
 fn keys_are_written_as_age_keygen_writes_them() {
     let text = read("key.txt");
-    let other = Identity::generate().unwrap();
+    let other = Identity::generate();
     let identity = Identity::parse_all(&text).remove(0);
     assert!(text.ends_with(&format!("{}\n{}\n", identity.recipient(), identity.format_secret())), "{text}");
     assert!(Identity::parse_all(&identity.recipient()).is_empty());
