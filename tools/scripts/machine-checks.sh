@@ -69,9 +69,9 @@ test_early_checks() {
     run_on mb rm /usr/local/bin/ip
 
     # The plan does not know this table, as it does not know the firewall of a cloud.
-    run_on mb sh -c 'iptables -t raw -A PREROUTING -p udp --dport 7481 -j DROP && ip address add 10.255.0.2/32 dev eth0'
-    refuse "mb: packets from ma do not reach $subnet.12 at 7481/udp" wharf machine add ma mb --from "$work/1.0.0" --yes
-    reject 'at 748[23]'
+    run_on mb sh -c 'iptables -t raw -A PREROUTING -p udp --dport 7482 -j DROP && ip address add 10.255.0.2/32 dev eth0'
+    refuse "mb: packets from ma do not reach $subnet.12 at 7482/udp" wharf machine add ma mb --from "$work/1.0.0" --yes
+    reject 'at 748[13]'
     run_on mb iptables -t raw -F PREROUTING
     succeed wharf machine add ma mb --from "$work/1.0.0" --dry-run
     expect "mb: it also has 10.255.0.2 (eth0)"

@@ -12,7 +12,7 @@
 //! may belong to a VPN that the cluster's packets must not leave: the node reports the loss of the address
 //! instead.
 //!
-//! The controllers use the translated address to tell which nodes share a *site*, that is a private network.
+//! The controllers use the translated address to tell which nodes share a *site*, that is a local network.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -27,7 +27,7 @@ use wharf_files::{Durability, write_atomically};
 use wharf_identity::Dialer;
 use wharf_proto::v1::NodeDescription;
 
-use crate::host::local_address::{find_address, find_inner_address, is_local};
+use crate::host::local_address::{find_address, find_inner_address, is_in_vpn, is_local};
 use crate::network::router::Router;
 
 /// Interval between checks.
@@ -53,6 +53,8 @@ pub(crate) struct NodeAddress {
     translated: Option<IpAddr>,
     /// Addresses that the node had before.
     former: BTreeSet<IpAddr>,
+    /// The address and whether it is in a VPN, as found when the machine last got it.
+    vpn: Option<(IpAddr, bool)>,
 }
 
 /// How the node's address was determined, which decides what happens if the machine does not have it.
@@ -95,6 +97,7 @@ impl NodeAddress {
             local: None,
             translated,
             former: BTreeSet::new(),
+            vpn: None,
         };
         Some(unchecked.check(controllers))
     }
@@ -102,6 +105,7 @@ impl NodeAddress {
     /// Compares the address with the machine's current addresses, and returns the updated state. This may
     /// block on a DNS lookup.
     fn check(mut self, controllers: &[String]) -> Self {
+        let was_present = self.local == Some(self.address);
         let is_present = is_local(self.address);
         self.local = match self.origin {
             Origin::Detected | Origin::Own | Origin::Forwarded if is_present => Some(self.address),
@@ -112,6 +116,12 @@ impl NodeAddress {
             // outside.
             Origin::Forwarded => find_inner_address(self.address),
         };
+        // Listing the interfaces is costly on a node with many containers, so it needs a reason.
+        if self.local == Some(self.address)
+            && (!was_present || self.vpn.is_none_or(|(known, _)| known != self.address))
+        {
+            self.vpn = is_in_vpn(self.address).map(|found| (self.address, found));
+        }
         if is_present && self.origin == Origin::Forwarded {
             // The file lets a later agent process tell a lost address from a forwarded one.
             self.origin = Origin::Own;
@@ -157,16 +167,19 @@ impl NodeAddress {
         self.origin == Origin::Own && self.local.is_none()
     }
 
-    /// Writes the node's address, whether it is lost, and the translated address into the node's description.
-    /// Returns whether the description has changed.
+    /// Writes the node's address, whether it is lost or in a VPN, and the translated address into the node's
+    /// description. Returns whether the description has changed.
     pub(crate) fn describe(&self, description: &mut NodeDescription) -> bool {
         let address = self.address.to_string();
         let is_lost = self.is_lost();
         let translated = self.translated.map(|address| address.to_string()).unwrap_or_default();
-        let has_translation_changed = description.translated_address != translated;
+        let is_in_vpn = self.vpn == Some((self.address, true));
+        let has_way_changed =
+            description.translated_address != translated || description.is_in_vpn != is_in_vpn;
         description.translated_address = translated;
+        description.is_in_vpn = is_in_vpn;
         if description.address == address && description.address_lost == is_lost {
-            return has_translation_changed;
+            return has_way_changed;
         }
         if is_lost {
             tracing::error!(

@@ -102,6 +102,7 @@ pub(crate) fn spawn_updates(
     if let Some(router) = router {
         tokio::spawn(update_wireguard_key(router.clone(), description.clone()));
         tokio::spawn(update_unreached_nodes(router.clone(), description.clone()));
+        tokio::spawn(update_working_tunnels(router.clone(), description.clone()));
         tokio::spawn(update_addresses(router.clone(), floating_address.watch(), description.clone()));
         tokio::spawn(update_conf_lists(PluginLists::new(settings.cni_lists.clone()), description.clone()));
     }
@@ -140,6 +141,15 @@ async fn update_unreached_nodes(router: Arc<Router>, description: watch::Sender<
         set_field(&description, |description| &mut description.unreached_nodes, ids);
     };
     router.watch_paths(report).await;
+}
+
+/// Reports the nodes that await encryption, and that an encrypted packet of this node has reached.
+async fn update_working_tunnels(router: Arc<Router>, description: watch::Sender<NodeDescription>) {
+    let report = |nodes: Vec<NodeId>| {
+        let ids = nodes.iter().map(ToString::to_string).collect();
+        set_field(&description, |description| &mut description.working_tunnels, ids);
+    };
+    router.try_encrypted_tunnels(report).await;
 }
 
 /// Reports the ports that this node should publish, but that other processes on it occupy, such as `22/tcp`.

@@ -29,7 +29,7 @@ fn network(name: &str, subnet: &str) -> NodeNetwork {
         encrypted: false,
         mtu: None,
         peers: imbl::OrdMap::new(),
-        spans_sites: false,
+        has_encrypted_paths: false,
     }
 }
 

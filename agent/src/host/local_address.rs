@@ -1,10 +1,13 @@
 //! Finds the addresses of this machine. The kernel chooses a route when a UDP socket is connected, without
 //! sending a packet.
 
+use std::fs;
 use std::net::{IpAddr, ToSocketAddrs, UdpSocket};
 
+use nix::ifaddrs::getifaddrs;
 use nix::sys::socket::getsockopt;
 use nix::sys::socket::sockopt::IpMtu;
+use wharf_cluster::peer_paths::is_vpn_interface;
 
 /// Address outside of every network of the cluster, from a range reserved for documentation (RFC 5737). The
 /// route to it shows which address the machine uses for connections that leave the cluster. Nothing is sent
@@ -37,6 +40,18 @@ pub fn is_local(address: IpAddr) -> bool {
         matches!(error.raw_os_error(), Some(libc::EADDRNOTAVAIL | libc::EAFNOSUPPORT | libc::EINVAL))
     };
     !UdpSocket::bind((address, 0)).is_err_and(is_missing)
+}
+
+/// Returns whether this address is on an interface of WireGuard or Tailscale, or `None` if none has it.
+pub fn is_in_vpn(address: IpAddr) -> Option<bool> {
+    let interface = getifaddrs().ok()?.find(|interface| {
+        let own = interface.address.as_ref().and_then(|own| own.as_sockaddr_in());
+        own.is_some_and(|own| IpAddr::V4(own.ip()) == address)
+    })?;
+    let name = interface.interface_name;
+    // An interface of the kernel's WireGuard can have any name.
+    let properties = fs::read_to_string(format!("/sys/class/net/{name}/uevent")).unwrap_or_default();
+    Some(is_vpn_interface(&name) || properties.lines().any(|line| line == "DEVTYPE=wireguard"))
 }
 
 /// Returns the source address and the MTU of the route to `target`.

@@ -233,8 +233,7 @@ fn create_directory(directory: &Path) -> io::Result<()> {
 }
 
 fn failed(error: impl Into<Box<dyn Error + Send + Sync>>) -> NetworkError {
-    let effect =
-        "cannot encrypt traffic to other nodes, so encrypted networks and other sites are out of reach";
+    let effect = "cannot encrypt traffic to other nodes, so their containers are out of reach";
     NetworkError::Other(format!("{effect}: {}", error.into()))
 }
 

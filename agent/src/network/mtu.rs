@@ -48,9 +48,7 @@ pub(super) fn calculate_container_mtu(attached: &Attachment, mtu: u32, view: &Cl
     }
     let networks = || attached.addresses.keys().filter_map(|vni| view.networks.get(vni));
     let ipv6 = !attached.ipv6.is_empty();
-    // Packets between sites (separate private networks) use WireGuard, even if their network is not
-    // encrypted.
-    let uses_wireguard = networks().any(|network| network.encrypted || network.spans_sites);
+    let uses_wireguard = networks().any(|network| network.encrypted || network.has_encrypted_paths);
     let tunnel_mtu = calculate_network_mtu(mtu, uses_wireguard, ipv6);
     let configured_mtus = networks().filter_map(|network| network.mtu);
     let path_mtus = networks().flat_map(|network| {

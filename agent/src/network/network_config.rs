@@ -3,9 +3,8 @@
 //! services and tasks. The router runs the steps (`router/reconcile.rs`). The functions are pure.
 //!
 //! Containers reach containers on other nodes through one VXLAN device, or *tunnel*, for each network. The
-//! VXLAN packets of encrypted networks pass through the node's only WireGuard device. Packets between sites
-//! are always encrypted, so a plain network with nodes in other sites has a second, encrypted tunnel for
-//! these nodes.
+//! VXLAN packets of encrypted networks pass through the node's only WireGuard device. The other networks
+//! have a plain tunnel, and a second, encrypted one for all nodes except those with a plain path.
 //!
 //! Each node has its own subnet of a network, and a *peer* is another node in that network. So one route per
 //! peer is enough, plus one for each *fixed address*: a container's address outside of its node's subnet.
@@ -82,7 +81,7 @@ impl NetworkConfig {
         self.select_tunnel(is_behind_wireguard(peer))
     }
 
-    /// Returns whether the network needs a second device, for nodes of other sites.
+    /// Returns whether the network needs a second device, for the peers behind WireGuard.
     pub(super) fn needs_second_tunnel(&self) -> bool {
         !self.encrypted && self.peers.values().any(is_behind_wireguard)
     }
@@ -156,7 +155,7 @@ pub(super) fn find_changed_routes(
         // The fast path handles neither encrypted peers, because WireGuard gets all its peers at once, nor
         // fixed addresses, because such an address may move to a node that has not changed.
         let needs_full_comparison =
-            |peer: &PeerNode| network.encrypts(peer) || !peer.fixed_addresses.is_empty();
+            |peer: &PeerNode| needs_key(network, peer) || !peer.fixed_addresses.is_empty();
         if old_peer.is_some_and(needs_full_comparison) || new_peer.as_ref().is_some_and(needs_full_comparison)
         {
             return None;
@@ -194,8 +193,8 @@ fn choose_route(view: &ClusterView, network: &NodeNetwork, id: NodeId, peer: &Pe
         return None;
     }
     let address = if network.encrypts(peer) {
-        // Encrypted packets cannot reach a node that has reported no keys.
-        peer.keys?;
+        // Until the node's key is known, WireGuard drops the packets, and their senders try again. Without
+        // the route, the first connections of a new network would be refused.
         wireguard::derive_tunnel_address(id).into()
     } else {
         peer.address
@@ -205,10 +204,21 @@ fn choose_route(view: &ClusterView, network: &NodeNetwork, id: NodeId, peer: &Pe
     Some(PeerNode { fixed_addresses, route_mtu, ..PeerNode::new(address, peer.subnet) })
 }
 
+/// Returns whether any traffic depends on the WireGuard device. A tunnel that is only tried does not count.
+pub(super) fn needs_encryption(view: &ClusterView) -> bool {
+    let is_encrypted =
+        |network: &NodeNetwork| (network.encrypted && !network.bridge) || network.has_encrypted_paths;
+    !view.relay_partners.is_empty() || view.networks.values().any(is_encrypted)
+}
+
+/// Returns whether a network sends encrypted packets to a peer, if only to try the tunnel.
+fn needs_key(network: &NodeNetwork, peer: &PeerNode) -> bool {
+    network.encrypts(peer) || peer.awaits_encryption
+}
+
 /// Returns the peers of the WireGuard device, or `None` if the node needs no such device.
 pub(super) fn list_wireguard_peers(view: &ClusterView) -> Option<wireguard::Peers> {
-    let is_encrypted = |network: &NodeNetwork| (network.encrypted && !network.bridge) || network.spans_sites;
-    if view.relay_partners.is_empty() && !view.networks.values().any(is_encrypted) {
+    if !needs_encryption(view) && list_encrypted_peers(view).next().is_none() {
         return None;
     }
     let peers = list_encrypted_peers(view).filter_map(|(id, peer)| {
@@ -227,7 +237,10 @@ pub(super) fn list_wireguard_peers(view: &ClusterView) -> Option<wireguard::Peer
 
 /// Returns the nodes that encrypted packets cannot reach because their keys are missing.
 pub(super) fn find_nodes_without_keys(view: &ClusterView) -> BTreeSet<NodeId> {
-    list_encrypted_peers(view).filter(|(_, peer)| peer.keys.is_none()).map(|(id, _)| id).collect()
+    list_encrypted_peers(view)
+        .filter(|(_, peer)| peer.keys.is_none() && !peer.awaits_encryption)
+        .map(|(id, _)| id)
+        .collect()
 }
 
 /// Returns each node once for each network that sends it encrypted packets.
@@ -235,7 +248,7 @@ fn list_encrypted_peers(view: &ClusterView) -> impl Iterator<Item = (NodeId, &Pe
     let peers = view
         .networks
         .values()
-        .flat_map(|network| network.peers.iter().filter(|(_, peer)| network.encrypts(peer)));
+        .flat_map(|network| network.peers.iter().filter(|(_, peer)| needs_key(network, peer)));
     peers.map(|(id, peer)| (*id, peer))
 }
 
@@ -269,9 +282,12 @@ impl Step {
             Step::RemoveAddress(vni, _, _, address) => {
                 peers(vni).any(|peer| peer.fixed_addresses.contains(address))
             }
-            Step::RemoveRoute(vni, _, old) => {
-                peers(vni).any(|peer| (peer.subnet, peer.address) == (old.subnet, old.address))
-            }
+            // A route also replaces one through the network's other tunnel, whose entry for the peer is then
+            // unused.
+            Step::RemoveRoute(vni, _, old) => peers(vni).any(|peer| {
+                let has_other_tunnel = is_behind_wireguard(peer) != is_behind_wireguard(old);
+                peer.subnet == old.subnet && (peer.address == old.address || has_other_tunnel)
+            }),
             _ => false,
         }
     }

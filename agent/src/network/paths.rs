@@ -10,6 +10,7 @@
 
 mod forwarding;
 pub(super) mod ping;
+pub(super) mod trial;
 
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};

@@ -22,6 +22,7 @@ mod script;
 mod state;
 mod taken_ports;
 mod ticks;
+mod tunnel_trials;
 mod underlay;
 mod view_file;
 

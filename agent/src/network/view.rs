@@ -87,14 +87,14 @@ pub struct NodeNetwork {
     pub mtu: Option<u32>,
     /// Other nodes that are in the network.
     pub peers: OrdMap<NodeId, PeerNode>,
-    /// Set if some peers are in another site than this node. Packets between sites are always encrypted.
-    #[serde(default)]
-    pub spans_sites: bool,
+    /// Set if the paths to some peers are encrypted in every network. Stored as `spans_sites`.
+    #[serde(default, rename = "spans_sites")]
+    pub has_encrypted_paths: bool,
 }
 
 impl NodeNetwork {
-    /// Returns whether the network's packets to a peer are encrypted: the network is encrypted, or the peer
-    /// is in another site.
+    /// Returns whether the network's packets to a peer are encrypted: the network is encrypted, or the path
+    /// to the peer is.
     pub(super) fn encrypts(&self, peer: &PeerNode) -> bool {
         self.encrypted || peer.way != PeerPath::Plain
     }
@@ -109,12 +109,12 @@ impl NodeNetwork {
             }
         }
         self.peers.extend(changes.peers.iter().filter_map(read_peer));
-        let reports_other_site = changes.peers.iter().any(|peer| read_way(peer) != PeerPath::Plain);
-        if reports_other_site {
-            self.spans_sites = true;
-        } else if self.spans_sites {
-            // The last peer in another site may have left.
-            self.spans_sites = self.peers.values().any(|peer| peer.way != PeerPath::Plain);
+        let reports_encrypted_path = changes.peers.iter().any(|peer| read_way(peer) != PeerPath::Plain);
+        if reports_encrypted_path {
+            self.has_encrypted_paths = true;
+        } else if self.has_encrypted_paths {
+            // The last such peer may have left.
+            self.has_encrypted_paths = self.peers.values().any(|peer| peer.way != PeerPath::Plain);
         }
     }
 }
@@ -152,6 +152,9 @@ pub struct PeerNode {
     /// Way in which this node reaches it.
     #[serde(default)]
     pub way: PeerPath,
+    /// Set while packets to it are plain only because the encrypted tunnel has not worked yet.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_encryption: bool,
     /// Address of the NAT gateway in front of the node, if `address` may be out of reach.
     #[serde(default)]
     pub translated_address: Option<Ipv4Addr>,
@@ -162,7 +165,7 @@ pub struct PeerNode {
 }
 
 impl PeerNode {
-    /// Creates a peer in this node's site, without keys and without further addresses.
+    /// Creates a peer with a plain path, without keys and without further addresses.
     pub(super) fn new(address: IpAddr, subnet: Subnet) -> Self {
         let addresses = Vec::new();
         let fixed_addresses = BTreeSet::new();
@@ -174,6 +177,7 @@ impl PeerNode {
             fixed_addresses,
             keys: None,
             way,
+            awaits_encryption: false,
             translated_address: None,
             route_mtu: None,
         }

@@ -424,6 +424,8 @@ pub enum Command {
     RemoveNetwork { name: String },
     /// Sets the range for the subnets of new networks. (Since feature level 7.)
     SetSubnetPool { pool: crate::model::Subnet },
+    /// Sets the addresses of the nodes whose network is private. (Since feature level 10.)
+    SetPrivateRanges { ranges: Vec<crate::model::AddressRange> },
     /// Connects a running task to a network.
     ConnectTask {
         task: TaskId,

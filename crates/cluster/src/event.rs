@@ -195,6 +195,12 @@ pub enum Event {
     VaultSet { id: Arc<str> },
     /// The range for the subnets of new networks was changed. (Since feature level 7.)
     SubnetPoolSet { pool: crate::model::Subnet },
+    /// The addresses of the nodes whose network is private were changed. (Since feature level 10.)
+    PrivateRangesSet { ranges: Vec<crate::model::AddressRange> },
+    /// A node keeps its plain tunnels to these nodes until the encrypted ones work. (Since feature level 10.)
+    PlainPeersAdded { node: NodeId, peers: Vec<NodeId> },
+    /// The encrypted tunnels between a node and these nodes have worked. (Since feature level 10.)
+    PlainPeersRemoved { node: NodeId, peers: Vec<NodeId> },
 
     /// A volume was created, or its declared settings changed.
     VolumeRecorded { name: Arc<str>, stack: Option<Arc<str>>, spec: VolumeSpec },

@@ -1,18 +1,24 @@
 //! Decides how the packets of containers travel between two nodes
 //! (docs/adr/0031-nodes-of-different-sites-use-wireguard.md).
 //!
-//! A *site* is a private network. Nodes of one site exchange plain packets. Between sites, packets go through
-//! WireGuard, and the node that is harder to reach, for example behind NAT, opens the path. If neither node
-//! can reach the other, both are *clients* of a *relay*, a third node that forwards their packets.
+//! Packets go through WireGuard, unless [`choose_protection`] has a reason for plain ones. A *site* is a
+//! local network, whose nodes reach each other directly. Between sites, the node that is harder to reach, for
+//! example behind NAT, opens the path. If neither node can reach the other, both are *clients* of a *relay*,
+//! a third node that forwards their packets.
 
 pub use crate::model::PeerPath;
 
 use crate::{
     ids::NodeId,
-    model::{Node, NodeState},
+    level::Level,
+    model::{AddressRange, Node, NodeState},
     state::State,
 };
-use std::{cmp::Reverse, collections::BTreeSet, net::Ipv4Addr};
+use std::{
+    cmp::Reverse,
+    collections::BTreeSet,
+    net::{IpAddr, Ipv4Addr},
+};
 
 /// Label of nodes that names their site. If both nodes of a pair have it, their addresses are ignored.
 pub const SITE_LABEL: &str = "wharf.site";
@@ -46,13 +52,57 @@ fn find_reach(node: &Node) -> Option<Reach> {
     })
 }
 
-/// Returns whether plain packets between two nodes arrive, and stay in a private network.
-fn share_site(a: &Node, b: &Node) -> bool {
+/// What keeps others from reading the packets between two nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Protection {
+    /// They pass Wharf's encrypted tunnel.
+    WireGuard,
+    /// They are plain, in a VPN or in a network that an admin has declared private.
+    Private,
+    /// Nothing yet. They stay plain until the encrypted tunnel has worked.
+    Pending,
+}
+
+/// Returns the protection of the packets between two nodes. It is the same for both directions.
+#[must_use]
+pub fn choose_protection(state: &State, a: &Node, b: &Node) -> Protection {
+    let ranges = state.private_ranges();
+    if !share_site(a, b) {
+        Protection::WireGuard
+    } else if state.level() < Level::ENCRYPTION_WITHIN_SITE
+        || (a.description.is_in_vpn && b.description.is_in_vpn)
+        || (is_declared_private(ranges, a) && is_declared_private(ranges, b))
+    {
+        Protection::Private
+    } else if a.plain_peers.contains(&b.id) {
+        Protection::Pending
+    } else {
+        Protection::WireGuard
+    }
+}
+
+/// Returns whether a node's address is in one of `ranges`, which are sorted and do not overlap.
+#[must_use]
+pub fn is_declared_private(ranges: &[AddressRange], node: &Node) -> bool {
+    let Ok(address) = node.description.address.parse::<IpAddr>() else { return false };
+    let earlier = &ranges[..ranges.partition_point(|range| range.first() <= address)];
+    earlier.last().is_some_and(|range| range.contains(address))
+}
+
+/// Returns whether an interface has the name that Tailscale or WireGuard gives it: `tailscale0`, `wg0`.
+#[must_use]
+pub fn is_vpn_interface(name: &str) -> bool {
+    let stem = name.trim_end_matches(|character: char| character.is_ascii_digit());
+    stem != name && ["tailscale", "wg"].contains(&stem)
+}
+
+/// Returns whether two nodes reach each other directly, in one local network.
+#[must_use]
+pub fn share_site(a: &Node, b: &Node) -> bool {
     if let (Some(a), Some(b)) = (a.labels.get(SITE_LABEL), b.labels.get(SITE_LABEL)) {
         return a == b;
     }
-    // Both nodes have joined before the cluster knew sites. A firewall between them may admit only plain
-    // packets, so an upgrade must not change their path.
+    // Both nodes have joined before the cluster knew sites, when all nodes had to reach each other directly.
     if !a.encrypts_outside_site && !b.encrypts_outside_site {
         return true;
     }
@@ -76,12 +126,15 @@ pub fn may_need_relay(node: &Node) -> bool {
 
 /// Returns what a user should check if the containers of two nodes do not reach each other.
 #[must_use]
-pub fn find_remedy(a: &Node, b: &Node) -> &'static str {
+pub fn find_remedy(state: &State, a: &Node, b: &Node) -> &'static str {
     let (Some(reach_a), Some(reach_b)) = (find_reach(a), find_reach(b)) else {
         return "both need an IPv4 address in --advertise";
     };
-    if share_site(a, b) {
+    if choose_protection(state, a, b) != Protection::WireGuard {
         return "open 7481/udp and 7482/udp between them; if NAT separates them, give each another value of the label wharf.site";
+    }
+    if share_site(a, b) {
+        return "open 7482/udp between them; if NAT separates them, give each another value of the label wharf.site";
     }
     match (reach_a, reach_b) {
         (Reach::Public, Reach::Public) => "open 7482/udp between them",
@@ -136,14 +189,14 @@ impl Relays {
         }
     }
 
-    /// Returns the path on which `from` reaches `to`.
+    /// Returns the path on which the encrypted packets of `from` reach `to`.
     #[must_use]
     pub fn choose_path(&self, from: &Node, to: &Node) -> PeerPath {
         let own_reach = find_reach(from);
         let peer_reach = find_reach(to);
         let is_neither_reachable = own_reach.max(peer_reach) == Some(Reach::Translated);
         if share_site(from, to) {
-            PeerPath::Plain
+            PeerPath::Direct
         } else if is_neither_reachable || (self.clients.contains(&from.id) && self.clients.contains(&to.id)) {
             PeerPath::Relayed
         } else if own_reach == peer_reach {

@@ -21,6 +21,7 @@
 pub(super) mod addresses;
 mod controllers;
 mod earlier;
+mod encryption;
 mod first;
 mod ports;
 mod reconnect;
@@ -47,6 +48,7 @@ use crate::{
 };
 use ports::PortPlan;
 use reconnect::Inspection;
+use std::collections::BTreeSet;
 use tokio::time::{Instant, sleep};
 use wharf_cluster::model::NodeState;
 use wharf_proto::v1::Node;
@@ -109,7 +111,10 @@ pub async fn add<'a>(
     let refuse = |failure| {
         advise(failure, if has_reconnected { "Nothing else was changed" } else { "Nothing was changed" })
     };
-    reject_problems(&check(&additions, members.as_ref())).map_err(refuse)?;
+    let private =
+        if members.is_some() { encryption::fetch_private_ranges(open_client()?).await } else { Vec::new() };
+    let encrypting = encryption::list_encrypting_machines(&additions, members.as_ref(), &private);
+    reject_problems(&check(&additions, members.as_ref(), &encrypting)).map_err(refuse)?;
     if members.is_some() && !args.dry_run {
         check_right_to_join(open_client()?, &additions).await.map_err(refuse)?;
     }
@@ -125,7 +130,7 @@ pub async fn add<'a>(
     // The firewalls of the existing machines must admit the new ones, so they are part of the plan.
     let existing = ports::inspect_members(&additions, members.as_ref()).await;
     let proxy = if members.is_some() { fetch_proxy(open_client()?).await } else { None };
-    let ports = PortPlan::create(&additions, &existing, members.as_ref(), proxy.as_ref()).await;
+    let ports = PortPlan::create(&additions, &existing, members.as_ref(), proxy.as_ref(), encrypting).await;
     reject_problems(&ports.check().await?).map_err(refuse)?;
     print_additions(&additions, new_context.as_deref(), args)?;
     if let Some((restore, first)) = restore.as_ref().zip(additions.first()) {
@@ -267,8 +272,8 @@ async fn inspect(args: &AddMachines, members: Option<&Members>) -> Result<Vec<Ad
 }
 
 /// Returns the problems and warnings of the machines. `members` is `None` if the first machine creates the
-/// cluster, or has done so in an earlier attempt.
-fn check(additions: &[Addition], members: Option<&Members>) -> Vec<Finding> {
+/// cluster, or has done so in an earlier attempt. `encrypting` names the machines that need WireGuard.
+fn check(additions: &[Addition], members: Option<&Members>, encrypting: &BTreeSet<String>) -> Vec<Finding> {
     // If the first machine has a controller already, the machines may belong to that controller's cluster.
     let first_controller = additions
         .first()
@@ -282,6 +287,9 @@ fn check(additions: &[Addition], members: Option<&Members>) -> Vec<Finding> {
         let creates_cluster = members.is_none() && position == 0;
         let roles: &[&str] = if creates_cluster { &[CONTROLLER, AGENT, REGISTRY] } else { &[AGENT] };
         findings.extend(checks::check_system(name, facts, roles));
+        if encrypting.contains(name) {
+            findings.extend(checks::check_encryption(name, facts));
+        }
         findings.extend(checks::check_address(name, facts, address));
         match members {
             Some(members) => findings.extend(checks::check_membership(name, facts, members)),

@@ -31,6 +31,9 @@ const PORTS: [(&str, &[&str]); 3] = [
     (AGENT, &["7481/udp", "7482/udp"]),
     (REGISTRY, &["5000/tcp"]),
 ];
+/// Way out for machines that cannot encrypt their traffic. A single machine needs no encryption.
+const PRIVATE_ADVICE: &str = "or create the cluster with one machine, and declare the network \
+                              private: wharf network pool --private CIDR";
 /// Features that a machine must have, with the problem if it does not.
 const FEATURES: [(&str, &str); 3] = [
     ("systemd", "it does not run systemd; use a system that does"),
@@ -193,6 +196,24 @@ pub(super) fn check_kernel(name: &str, facts: &Facts) -> Option<Finding> {
         modules.join(" ")
     );
     (!parts.is_empty()).then(|| Finding::problem(name, &text))
+}
+
+/// Checks that a machine can encrypt its traffic to other nodes.
+pub(super) fn check_encryption(name: &str, facts: &Facts) -> Option<Finding> {
+    let lacks_wireguard = facts.has("lacks", "wireguard");
+    let (part, remedy) = if facts.has("lacks", "ipv6") {
+        ("IPv6", "remove ipv6.disable=1 from the kernel's options and restart")
+    } else if lacks_wireguard && facts.has("lacks", "tun") {
+        ("WireGuard and /dev/net/tun", "run modprobe wireguard (for an LXC container, on its host)")
+    } else {
+        let text = "its kernel lacks WireGuard, so a process encrypts the traffic between nodes, which is about ten \
+                    times slower; install the module wireguard";
+        return lacks_wireguard.then(|| Finding::warning(name, text));
+    };
+    let text = format!(
+        "its kernel lacks {part}, which encrypted traffic between nodes needs; {remedy}, {PRIVATE_ADVICE}"
+    );
+    Some(Finding::problem(name, &text))
 }
 
 /// Checks that a new machine has an address for its node. `address` is the one that was given or detected. A
@@ -363,6 +384,19 @@ pub(super) fn reject_problems(findings: &[Finding]) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_machine_needs_ipv6_and_some_wireguard_to_encrypt() {
+        for (lines, expected) in [
+            ("lacks=tun", ""),
+            ("lacks=wireguard", "warning: m: its kernel lacks WireGuard, so a process encrypts"),
+            ("lacks=wireguard\nlacks=tun", "problem: m: its kernel lacks WireGuard and /dev/net/tun"),
+            ("lacks=ipv6", "problem: m: its kernel lacks IPv6"),
+        ] {
+            let found = show(check_encryption("m", &Facts::example(lines, &[])));
+            assert!(found.starts_with(expected) && found.is_empty() == expected.is_empty(), "{found}");
+        }
+    }
 
     #[test]
     fn an_error_with_advice_becomes_one_line() {

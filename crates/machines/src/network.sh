@@ -13,12 +13,15 @@ trial_table='table inet trial {
 # Tries what the agent does, in namespaces that end with this function. The kernel loads modules for it, as it would for the agent.
 try_kernel() {
     local module
+    [ -e /proc/net/if_inet6 ] || echo lacks=ipv6
+    [ -c /dev/net/tun ] || echo lacks=tun
     has_program unshare || return
     unshare --net --mount --pid --fork --mount-proc bash -c '
         if command -v ip >/dev/null; then
             ip link add name one type bridge || echo lacks=bridge
             ip link add name two type veth peer name three || echo lacks=veth
             ip link add name four type vxlan id 1 dstport 7481 || echo lacks=vxlan
+            ip link add name five type wireguard || echo lacks=wireguard
         fi
         ! command -v nft >/dev/null || nft -f - <<<"$1" || echo lacks=nftables
         true' bash "$trial_table" </dev/null || echo lacks=namespaces

@@ -49,6 +49,7 @@ define_kinds! {
     NodeTroubled: "node-troubled", Node;
     PortTaken: "port-taken", Node;
     NodesUnreached: "nodes-unreached", Node;
+    TrafficUnencrypted: "traffic-unencrypted", Node;
     NodeLimited: "node-limited", Node;
     DockerRevived: "docker-revived", Node;
     AdoptionStalled: "adoption-stalled", Node;
@@ -151,6 +152,8 @@ impl Kind {
             Kind::ControllerUnreachable | Kind::NodesUnreached | Kind::ProxyFailing | Kind::CommitDelayed => {
                 Duration::from_secs(10)
             }
+            // Nodes need a few seconds to exchange their keys, and to try their tunnels.
+            Kind::TrafficUnencrypted => Duration::from_secs(20),
             // The leader repeats a failed request after a few seconds.
             Kind::DnsFailing => Duration::from_secs(10),
             // The nodes of a new cluster join one after the other.

@@ -46,6 +46,7 @@ mod memory;
 mod missing_data;
 mod notices;
 mod past;
+mod plain_traffic;
 mod points;
 mod problem;
 mod programs;
@@ -94,6 +95,7 @@ pub use machines::{
 pub use missing_data::find_missing_data_problem;
 pub use notices::list_notices;
 pub use past::{MAX_PAST_PROBLEMS, PastProblems};
+pub use plain_traffic::find_plain_traffic;
 pub use points::{explain_point, find_long_migration, find_return_problem, is_excused_by_point};
 pub use problem::{Work, find_logged_task, may_read, may_read_details, select_problems, split_consequences};
 pub use programs::list_needed_programs;

@@ -2,7 +2,7 @@
 
 use super::{Format, store::parse_key_value};
 use clap::{Args, Subcommand};
-use wharf_cluster::model::Subnet;
+use wharf_cluster::model::{AddressRange, Subnet};
 
 #[derive(Debug, Subcommand)]
 pub enum NetworkCommand {
@@ -37,7 +37,7 @@ pub enum NetworkCommand {
 Examples:
   wharf network create shared
   wharf network create --attachable --subnet 10.90.0.0/16 lab
-  wharf network create --encrypted ingress     Also encrypt the traffic of published ports")]
+  wharf network create --encrypted ingress     Encrypt published ports even in a private range")]
     Create(CreateNetwork),
     /// Connect a running task to a network
     ///
@@ -71,21 +71,31 @@ Example:
         /// Name of the task, such as shop/web.1
         task: String,
     },
-    /// Show or set the range from which new networks get their subnets
+    /// Show or set the range for new networks, or the ranges that need no encryption
     ///
-    /// The default is 10.64.0.0/10. Choose another range if your machines reach such addresses through their
-    /// default route, or through a route for all of 10.0.0.0/8. Subnets for which a node has a narrower route
-    /// are avoided anyway.
+    /// New networks get their subnets from 10.64.0.0/10. Choose another range if your machines reach such
+    /// addresses through their default route, or through a route for all of 10.0.0.0/8. Subnets for which a
+    /// node has a narrower route are avoided anyway.
     ///
     /// Existing networks keep their subnets.
+    ///
+    /// Traffic between nodes is encrypted. If nobody else can read their network, declare it private: two
+    /// nodes of one site then send plain packets if both have their address in a private range.
     #[command(after_help = "\
 Examples:
   wharf network pool
-  wharf network pool 172.16.0.0/12")]
+  wharf network pool 172.16.0.0/12
+  wharf network pool --private 192.168.5.0/24     Do not encrypt between these nodes")]
     Pool {
         /// New range; without one, the present one is shown
         #[arg(value_name = "CIDR")]
         pool: Option<Subnet>,
+        /// Replace the private ranges of the nodes' addresses; without any, the present ones are shown
+        #[arg(long, value_name = "CIDR", num_args = 0.., conflicts_with = "pool")]
+        private: Option<Vec<AddressRange>>,
+        /// Remove all private ranges
+        #[arg(long, conflicts_with_all = ["pool", "private"])]
+        no_private: bool,
     },
     /// Remove networks that no service uses
     #[command(after_help = "\
@@ -126,7 +136,7 @@ pub struct CreateNetwork {
     /// Allow tasks of all stacks and of wharf run to connect to the network
     #[arg(long)]
     pub attachable: bool,
-    /// Encrypt traffic between nodes; uses more CPU time, and port 7482/udp between the nodes
+    /// Encrypt its traffic even between nodes in a VPN or a private range
     #[arg(long)]
     pub encrypted: bool,
     /// Largest packet size of its containers [default: the largest that fits between the nodes]

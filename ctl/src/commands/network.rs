@@ -13,11 +13,11 @@ use crate::{
 use futures::StreamExt;
 use std::{pin::pin, time::Duration};
 use tokio::time::timeout;
-use wharf_cluster::model::INGRESS_NETWORK;
+use wharf_cluster::model::{AddressRange, INGRESS_NETWORK};
 use wharf_proto::kinds::NETWORKS;
 use wharf_proto::v1::{
     ConnectTaskRequest, CreateNetworkRequest, DisconnectTaskRequest, GetRequest, Kind, NetworkSpec,
-    SetSubnetPoolRequest, object,
+    PrivateRanges, SetSubnetPoolRequest, object,
 };
 
 /// Runs a subcommand of `wharf network`.
@@ -49,10 +49,14 @@ pub(crate) async fn run(client: &Client, command: NetworkCommand, wait_timeout: 
             client.write(request, async |mut api, request| api.disconnect_task(request).await).await?;
             print_line(&message)
         }
-        NetworkCommand::Pool { pool } => {
+        NetworkCommand::Pool { no_private: true, .. } => set_private_ranges(client, Some(&[])).await,
+        NetworkCommand::Pool { private: Some(ranges), .. } => {
+            set_private_ranges(client, (!ranges.is_empty()).then_some(ranges.as_slice())).await
+        }
+        NetworkCommand::Pool { pool, .. } => {
             // An empty pool changes nothing, so that the request only returns the current one.
             let pool = pool.map(|pool| pool.to_string()).unwrap_or_default();
-            let request = SetSubnetPoolRequest { request_id: request_id(), pool };
+            let request = SetSubnetPoolRequest { request_id: request_id(), pool, private_ranges: None };
             let reply =
                 client.write(request, async |mut api, request| api.set_subnet_pool(request).await).await?;
             print_line(&reply.pool)
@@ -65,6 +69,21 @@ pub(crate) async fn run(client: &Client, command: NetworkCommand, wait_timeout: 
         }
         NetworkCommand::Prune { yes } => prune(client, yes).await,
     }
+}
+
+/// Replaces the private ranges, unless `ranges` is `None`, and prints those that the cluster then has.
+async fn set_private_ranges(client: &Client, ranges: Option<&[AddressRange]>) -> Result<()> {
+    let private_ranges =
+        ranges.map(|ranges| PrivateRanges { ranges: ranges.iter().map(ToString::to_string).collect() });
+    let request = SetSubnetPoolRequest { request_id: request_id(), pool: String::new(), private_ranges };
+    let reply = client.write(request, async |mut api, request| api.set_subnet_pool(request).await).await?;
+    let Some(PrivateRanges { ranges }) = reply.private_ranges else {
+        return Err(Failure::failed("the controller knows no private ranges; upgrade the cluster"));
+    };
+    if ranges.is_empty() {
+        return print_line("no range is private");
+    }
+    ranges.iter().try_for_each(|range| print_line(range))
 }
 
 async fn create(client: &Client, args: CreateNetwork) -> Result<()> {

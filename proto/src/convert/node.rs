@@ -37,6 +37,7 @@ impl TryFrom<v1::NodeDescription> for NodeDescription {
         limits::check_texts("limitations", message.limitations.keys())?;
         limits::check_texts("limitations", message.limitations.values())?;
         limits::check_texts("missing_programs", message.missing_programs.iter())?;
+        limits::check_texts("working_tunnels", message.working_tunnels.iter())?;
         check_labels(&message.labels)?;
         limits::check_texts("volume_plugins", message.volume_plugins.keys())?;
         limits::check_count("csi_plugins", message.csi_plugins.len())?;
@@ -78,6 +79,8 @@ impl TryFrom<v1::NodeDescription> for NodeDescription {
             limitations: message.limitations,
             missing_programs: message.missing_programs,
             disk_stamp: message.disk_stamp,
+            is_in_vpn: message.is_in_vpn,
+            working_tunnels: message.working_tunnels.iter().filter_map(|id| id.parse().ok()).collect(),
             csi_plugins: message.csi_plugins.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?,
             volume_plugins: plugins.collect::<Result<_, Invalid>>()?,
         })
@@ -120,6 +123,8 @@ impl From<&NodeDescription> for v1::NodeDescription {
             limitations: node.limitations.clone(),
             missing_programs: node.missing_programs.clone(),
             disk_stamp: node.disk_stamp,
+            is_in_vpn: node.is_in_vpn,
+            working_tunnels: node.working_tunnels.iter().map(ToString::to_string).collect(),
             csi_plugins: node.csi_plugins.iter().map(Into::into).collect(),
             volume_plugins: node
                 .volume_plugins

@@ -88,6 +88,8 @@ pub fn measure(args: &NetworkArgs, dir: &Path, report: &mut Report) -> anyhow::R
     println!("congestion control: {}", control.trim());
     eprintln!("starting the nodes and their containers");
     let cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::realistic() });
+    // Docker and the floors do not encrypt. The network `secret` still does, as all networks do by default.
+    cluster.run_line("network pool --private 10.88.0.0/24");
     let tag = "1";
     let (image, root) = import_program(&cluster, "traffic", tag);
     let traffic = root.path().join("bin/traffic");
@@ -232,7 +234,7 @@ fn start_wharf_services<'a>(
         ("Wharf, one node, by the service's address", "here"),
         ("Wharf, two nodes, by the task's address", "tasks.far"),
         ("Wharf, two nodes, by the service's address", "there"),
-        ("Wharf, two nodes, encrypted", "tasks.hidden"),
+        ("Wharf, two nodes, encrypted (the default)", "tasks.hidden"),
         ("Wharf, a service of 2", "two"),
         ("Wharf, the large service", "many"),
     ];

@@ -50,6 +50,7 @@ mod docker_user_images;
 mod durable_writes;
 mod edited_files;
 mod encrypted_files;
+mod encrypted_traffic;
 mod failing_disks;
 mod feature_levels;
 mod floating_address;

@@ -15,7 +15,7 @@ fn services_are_reachable_by_name_and_published_port() {
     cluster.wait_for_running("shop/api", 1, 30);
     cluster.wait_for_running("shop/db", 1, 30);
 
-    // Published ports work with and without encryption between the nodes.
+    // Published ports work in a plain network, which has both kinds of tunnels, and in an encrypted one.
     let ingress = cluster.run_ok(&["describe", "network", "ingress"]);
     let vni =
         ingress.lines().find_map(|line| line.strip_prefix("VNI:")).expect("the network has a VNI").trim();

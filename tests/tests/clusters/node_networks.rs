@@ -182,6 +182,8 @@ fn containers_fit_into_a_small_mtu() {
         cluster.agent_host(agent).run_ip("link set eth0 mtu 1280");
         cluster.start_agent(agent);
     }
+    // So the containers of plain and of encrypted networks differ.
+    cluster.run_line("network pool --private 10.88.0.0/24");
     cluster.apply(&create_stack(&image, 1000));
     wait_for_mtus(&cluster, [1230, 1150, 1000]);
     wait_until_connected(&cluster);

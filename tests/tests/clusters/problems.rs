@@ -307,6 +307,7 @@ fn check_all_kinds_are_seen(observer: &Observer) {
         Kind::RepositoryUnusable,
         Kind::NodeRemoved,
         Kind::NodeCopied,
+        Kind::TrafficUnencrypted,
         Kind::RegistryUnreachable,
         Kind::RegistryUnreplicated,
         Kind::RegistryDiverged,

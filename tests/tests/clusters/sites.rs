@@ -132,6 +132,7 @@ fn nodes_adapt_to_public_narrow_and_broken_paths() {
     cluster.start_agent_with_options(2, &["--advertise", "203.0.113.3"]);
     let read = || cluster.read_json(&["get", "nodes", "a3"]).to_string();
     wait_until("a3 has its public address", 60, read, |node| node.contains(r#""address":"203.0.113.3""#));
+    cluster.run_line("network pool --private 10.88.0.0/24");
     let private = cluster.agent_host(1);
     let public = cluster.agent_host(2);
     assert_eq!([private, public].map(count_plain_packets), [0, 0]);
@@ -168,7 +169,8 @@ fn nodes_adapt_to_public_narrow_and_broken_paths() {
     wait_for_node(&cluster, "a2", |node| node.message.is_empty());
     wait_for_servers(cluster.client_host(), "10.88.0.31", 3);
 
-    // An admin declares the network as private.
+    // An admin declares that the public address is in the private network.
+    cluster.run_line("network pool --private 10.88.0.0/24 203.0.113.3");
     for node in ["a1", "a2", "a3"] {
         cluster.run_ok(&["node", "label", node, "wharf.site=campus"]);
     }

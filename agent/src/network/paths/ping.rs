@@ -30,7 +30,7 @@ pub(super) const ATTEMPTS: u32 = 6;
 const ATTEMPTS_PER_SIZE: u32 = 3;
 /// Number of sizes that a step of the search tries together.
 const SIZES_PER_STEP: u32 = 12;
-const IP_HEADER: u32 = 20;
+pub(super) const IP_HEADER: u32 = 20;
 const UDP_HEADER: u32 = 8;
 const ECHO_REQUEST: u8 = 8;
 const ECHO_REPLY: u8 = 0;
@@ -77,7 +77,7 @@ fn start_mtu_discovery(target: &ProbeTarget) -> Option<std::net::UdpSocket> {
 /// Opens a socket for ICMP whose packets are neither fragmented nor limited by the MTU of a route. The agent
 /// lowers the MTU of the route on a narrow path, and the check must still notice when larger packets get
 /// through again.
-fn open_socket() -> io::Result<UdpSocket> {
+pub(super) fn open_socket() -> io::Result<UdpSocket> {
     let flags = SockFlag::SOCK_NONBLOCK | SockFlag::SOCK_CLOEXEC;
     let raw = socket(AddressFamily::Inet, SockType::Raw, flags, SockProtocol::Icmp)?;
     let mode = libc::IP_PMTUDISC_PROBE;
@@ -157,6 +157,11 @@ async fn ping_once(socket: &UdpSocket, sizes: &BTreeSet<u32>) -> Option<u32> {
         // A request that this node cannot send is lost like any other.
         let _ = socket.send(&build_request(*size)).await;
     }
+    wait_for_replies(socket, sizes).await
+}
+
+/// Returns the largest of these sizes whose request gets a reply within [`INTERVAL`].
+pub(super) async fn wait_for_replies(socket: &UdpSocket, sizes: &BTreeSet<u32>) -> Option<u32> {
     let deadline = Instant::now() + INTERVAL;
     let mut largest = None;
     // Enough for the longest IP header (60 bytes) and the ICMP header (8 bytes). The rest of a reply is cut
@@ -178,15 +183,22 @@ async fn ping_once(socket: &UdpSocket, sizes: &BTreeSet<u32>) -> Option<u32> {
 }
 
 /// Builds a request whose IP packet has this size.
-fn build_request(size: u32) -> Vec<u8> {
+pub(super) fn build_request(size: u32) -> Vec<u8> {
     // The 16-bit words of the ICMP header without the checksum: type and code, identifier, sequence number.
     let header = [u16::from(ECHO_REQUEST) << 8, u16::from_be_bytes(IDENTIFIER), size as u16];
-    // The rest consists of zeros, which add nothing to the checksum (RFC 1071).
-    let sum: u32 = header.iter().map(|word| u32::from(*word)).sum();
-    let checksum = !((sum >> 16) + (sum & 0xffff)) as u16;
+    // The rest consists of zeros, which add nothing to the checksum.
+    let checksum = calculate_checksum(&header.map(u16::to_be_bytes).concat());
     let mut request = [header[0], checksum, header[1], header[2]].map(u16::to_be_bytes).concat();
     request.resize(size.saturating_sub(IP_HEADER) as usize, 0);
     request
+}
+
+/// Returns the internet checksum (RFC 1071) of a header with an even length.
+pub(super) fn calculate_checksum(header: &[u8]) -> u16 {
+    let (words, _) = header.as_chunks::<2>();
+    let sum: u32 = words.iter().map(|word| u32::from(u16::from_be_bytes(*word))).sum();
+    let fold = |sum: u32| (sum >> 16) + (sum & 0xffff);
+    !(fold(fold(sum)) as u16)
 }
 
 /// Returns the size of the request that an IP packet answers, if it answers one.

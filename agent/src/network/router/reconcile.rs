@@ -28,7 +28,7 @@ use crate::network::mtu::calculate_network_mtu;
 use crate::network::netlink::{Entry, ReplyRule, RuleKind, Vxlan, VxlanTransport};
 use crate::network::network_config::{
     NetworkConfig, NetworkConfigs, Step, calculate_position, choose_networks, find_changed_routes,
-    find_nodes_without_keys, list_steps, list_wireguard_peers,
+    find_nodes_without_keys, list_steps, list_wireguard_peers, needs_encryption,
 };
 use crate::network::rules::{UdpTargets, VXLAN_PORT};
 use crate::network::sysctl::{Sysctl, enable_ipv6, supports_ipv6};
@@ -259,14 +259,16 @@ impl Router {
             Ok(false) => {}
             // The WireGuard device is new.
             Ok(true) => forget_encrypted_tunnels(current, &desired),
-            Err(error) => failure = Some(error),
+            Err(error) if needs_encryption(view) => failure = Some(error),
+            // The plain tunnels work without it, and the cluster reports that they are still in use.
+            Err(error) => tracing::debug!(%error, "cannot try the encrypted tunnels"),
         }
         self.run_steps(list_steps(&desired, current), &desired, current).await?;
         failure.map_or(Ok(()), Err)
     }
 
     /// Runs all steps, also after a failed one, and records them in `current`.
-    async fn run_steps(
+    pub(super) async fn run_steps(
         &self,
         steps: Vec<Step>,
         desired: &NetworkConfigs,
@@ -343,7 +345,7 @@ impl Router {
             Step::AddNetwork(vni, network) => self.add_network(*vni, network).await,
             Step::RemoveNetwork(vni, network) => self.remove_network(*vni, network).await,
             Step::AddSecondTunnel(vni, tunnel) => {
-                // The second tunnel is the encrypted one to other sites, so a node without encryption cannot
+                // The second tunnel is the encrypted one, so a node without encryption cannot
                 // have it.
                 if self.encryption.is_none()
                     || self.netlink.find_link(&tunnel.device_name(*vni)).await?.is_some()
@@ -480,8 +482,8 @@ impl Router {
     }
 }
 
-/// Returns the names of the VXLAN devices that a network may have: its main tunnel, and the encrypted tunnel
-/// to other sites. For an encrypted network, both are the same.
+/// Returns the names of the VXLAN devices that a network may have: its main tunnel, and the encrypted
+/// one. For an encrypted network, both are the same.
 fn list_device_names(vni: u32, network: &NetworkConfig) -> BTreeSet<String> {
     let encrypted = true;
     [network.device_name(vni), network.select_tunnel(encrypted).device_name(vni)].into()
@@ -496,7 +498,7 @@ fn forget_encrypted_tunnels(current: &mut NetworkConfigs, desired: &NetworkConfi
         let must_be_created_again = network.encrypted && desired.contains_key(vni);
         !must_be_created_again
     });
-    // A plain network only loses its second tunnel, which leads to its peers in other sites.
+    // A plain network only loses its second tunnel.
     for network in current.values_mut().filter(|network| !network.encrypted) {
         network.forget_encrypted_peers();
     }

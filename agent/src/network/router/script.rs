@@ -231,7 +231,7 @@ impl Script {
         let conf = format!("net.ipv4.conf.{device}");
         writeln!(output, "sysctl -qw {conf}.rp_filter=2 {conf}.route_localnet=1")?;
         // The ingress network, which carries connections to published ports, needs routing rules for replies.
-        // A plain network may have a second, encrypted tunnel to other sites, which must not add the same
+        // A plain network may have a second, encrypted tunnel, which must not add the same
         // rules again.
         let is_main_tunnel = self.networks.get(&vni).is_some_and(|main| main.encrypted == network.encrypted);
         if network.is_ingress && is_main_tunnel {

@@ -82,7 +82,7 @@ impl Router {
     ) -> Result<(), NetworkError> {
         let mut result = Ok(());
         for (vni, network) in networks {
-            // A network can have both a plain tunnel and an encrypted one, which leads to other sites.
+            // A network can have both a plain tunnel and an encrypted one.
             for encrypted in [false, true] {
                 let name = network.select_tunnel(encrypted).device_name(*vni);
                 let wanted = calculate_network_mtu(underlay_mtu, encrypted, network.ipv6);

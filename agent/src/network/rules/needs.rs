@@ -292,7 +292,7 @@ impl Needs<'_> {
     /// marks for its connections to published ports or from its proxy.
     fn add_peer(&mut self, network: &NodeNetwork, peer: &PeerNode) {
         // Unencrypted tunnel packets are accepted only from peers with a plain path, because anybody could
-        // send them with the address of a node in another site. Packets between nodes use IPv4 only.
+        // send them with the address of any other node. Packets between nodes use IPv4 only.
         if peer.address.is_ipv4() && peer.way == PeerPath::Plain {
             self.add_element("peers", /* ipv6 */ false, &[Field::Address(peer.address)], Value::Member);
         }

@@ -49,7 +49,7 @@ pub(super) fn render_table(bridge: &BridgeConfig) -> String {
 
 /// Declares the sets and maps. The names of those for IPv6 end with `6`. They contain:
 ///
-/// * `peers`: addresses of the other nodes of this site
+/// * `peers`: addresses of the nodes that send plain tunnel packets
 /// * `container_subnets`: subnets of all networks that the node routes
 /// * `connected_subnets`: pairs of subnets; containers in the first one may connect to those in the second
 ///   one

@@ -33,7 +33,7 @@ pub(super) fn read_network(message: v1::NodeNetwork) -> Option<(u32, NodeNetwork
         encrypted: message.encrypted,
         // In the message, 0 means that the network sets no MTU.
         mtu: Some(message.mtu).filter(|mtu| *mtu != 0),
-        spans_sites: message.peers.iter().any(|peer| read_way(peer) != PeerPath::Plain),
+        has_encrypted_paths: message.peers.iter().any(|peer| read_way(peer) != PeerPath::Plain),
         // This leaves out a peer whose address is not known yet. The controllers report that peer again as
         // soon as they know its address.
         peers: message.peers.iter().filter_map(read_peer).collect(),
@@ -50,6 +50,7 @@ pub(super) fn read_peer(peer: &v1::NetworkPeer) -> Option<(NodeId, PeerNode)> {
         fixed_addresses: peer.fixed_addresses.iter().filter_map(|address| address.parse().ok()).collect(),
         keys: peer.wireguard_key.parse().ok(),
         way: read_way(peer),
+        awaits_encryption: peer.awaits_encryption,
         translated_address: peer.translated_address.parse().ok(),
         route_mtu: None,
     };

@@ -112,7 +112,7 @@ fn explain_unreached_nodes(state: &State, node: &model::Node) -> String {
             first.name
         )
     } else {
-        find_remedy(node, first).to_owned()
+        find_remedy(state, node, first).to_owned()
     };
     format!("its containers do not reach those on {}{others}: {remedy}", names.join(", "))
 }

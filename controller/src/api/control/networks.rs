@@ -1,5 +1,7 @@
 //! Creates and removes networks, and changes the networks of running tasks.
 
+use std::fmt::Display;
+
 use tonic::Status;
 
 use super::service_or_task::ServiceOrTask;
@@ -7,11 +9,17 @@ use crate::access::{
     Call,
     write_request::{Lookup, look_up, write},
 };
-use wharf_cluster::{access::label_with_stack, command::Command, ids::TaskId, model::Subnet, state::State};
+use wharf_cluster::{
+    access::label_with_stack,
+    command::Command,
+    ids::TaskId,
+    model::{AddressRange, Subnet},
+    state::State,
+};
 use wharf_proto::{
-    convert::{check_aliases, check_stored_network_name, convert_network_spec, parse_address},
+    convert::{check_aliases, check_count, check_stored_network_name, convert_network_spec, parse_address},
     v1::{
-        ConnectTaskRequest, CreateNetworkRequest, DisconnectTaskRequest, RemoveNetworkRequest,
+        ConnectTaskRequest, CreateNetworkRequest, DisconnectTaskRequest, PrivateRanges, RemoveNetworkRequest,
         SetSubnetPoolRequest, SubnetPool, WriteResponse,
     },
 };
@@ -32,15 +40,34 @@ pub(super) async fn remove(call: &Call, request: RemoveNetworkRequest) -> Result
     write(call, &request.request_id, Command::RemoveNetwork { name: request.name }).await
 }
 
-/// Returns the address range from which networks get their subnets. Sets it first, if the request has one.
+/// Returns the address range from which networks get their subnets, and the private ranges. Sets one of
+/// them first, if the request has it.
 pub(super) async fn set_pool(call: &Call, request: SetSubnetPoolRequest) -> Result<SubnetPool, Status> {
-    if request.pool.is_empty() {
-        return Ok(SubnetPool { pool: call.read_latest().await?.state.subnet_pool().to_string() });
+    let invalid = |field: &str, error: &dyn Display| Status::invalid_argument(format!("{field}: {error}"));
+    let command = match (request.pool.as_str(), &request.private_ranges) {
+        ("", None) => None,
+        (pool, None) => {
+            let pool = pool.parse::<Subnet>().map_err(|error| invalid("pool", &error))?;
+            Some(Command::SetSubnetPool { pool })
+        }
+        ("", Some(private)) => {
+            check_count("private_ranges", private.ranges.len())?;
+            let ranges = private.ranges.iter().map(|range| range.parse::<AddressRange>());
+            let ranges =
+                ranges.collect::<Result<_, _>>().map_err(|error| invalid("private_ranges", &error))?;
+            Some(Command::SetPrivateRanges { ranges })
+        }
+        (_, Some(_)) => return Err(invalid("pool", &"set it and the private ranges one after the other")),
+    };
+    if let Some(command) = command {
+        write(call, &request.request_id, command).await?;
     }
-    let pool =
-        request.pool.parse::<Subnet>().map_err(|error| Status::invalid_argument(format!("pool: {error}")))?;
-    write(call, &request.request_id, Command::SetSubnetPool { pool }).await?;
-    Ok(SubnetPool { pool: pool.to_string() })
+    let latest = call.read_latest().await?;
+    let ranges = latest.state.private_ranges().iter().map(ToString::to_string).collect();
+    Ok(SubnetPool {
+        pool: latest.state.subnet_pool().to_string(),
+        private_ranges: Some(PrivateRanges { ranges }),
+    })
 }
 
 pub(super) async fn connect(call: &Call, request: ConnectTaskRequest) -> Result<WriteResponse, Status> {

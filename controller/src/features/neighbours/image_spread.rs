@@ -26,7 +26,7 @@ use bytes::Bytes;
 use crate::leader::decide::dispatcher::SessionKey;
 use wharf_cluster::{
     ids::NodeId,
-    peer_paths::{PeerPath, Relays},
+    peer_paths::{Relays, share_site},
     state::State,
 };
 use wharf_proto::{
@@ -378,8 +378,7 @@ impl ImageSpread {
         }
         let readers = tree.readers.get(&source).copied().unwrap_or_default();
         let rank = Rank {
-            // Only nodes of the same site have a plain path.
-            is_in_other_site: path != PeerPath::Plain,
+            is_in_other_site: !share_site(reader_node, source_node),
             is_suspect: tree.suspects.contains(&source),
             is_busy: readers >= READERS_PER_NODE,
             depth,

@@ -31,7 +31,7 @@ use wharf_problems::{
     Disk, Kind, LargeContainer, ProblemList, ProblemTracker, Timing, announce_failovers,
     describe_proxy_failure, find_backup_problem, find_certificate_problems, find_clock_problem,
     find_controller_problems, find_disk_problem, find_excess_names, find_incomplete_adoption,
-    find_missing_data_problem, find_node_problem, find_overdue_time, find_record_problem,
+    find_missing_data_problem, find_node_problem, find_overdue_time, find_plain_traffic, find_record_problem,
     find_refused_copies, find_source_problems, find_target_problem, find_timing_problems,
     warn_about_volume_data,
 };
@@ -46,6 +46,9 @@ const PART_COST: usize = 20;
 const CERTIFICATE_INTERVAL: Duration = Duration::from_secs(60);
 /// Time between two examinations of a node that lacks a program, which any stack may come to need.
 const PROGRAM_INTERVAL: Duration = Duration::from_secs(5);
+/// Time between two examinations of a node that awaits encryption. Its problem also depends on its peers and
+/// their networks.
+const PLAIN_TRAFFIC_INTERVAL: Duration = Duration::from_secs(10);
 /// Time between two examinations of missing data, for which tasks and backups may cease to wait.
 const MISSING_DATA_INTERVAL: Duration = Duration::from_secs(2);
 /// Time between two examinations of the data without backups, which depends on tasks, permits and trust.
@@ -286,11 +289,15 @@ impl Examiner {
                     problem
                         .into_iter()
                         .chain(find_incomplete_adoption(state, *id))
-                        .chain(find_refused_copies(state, *id)),
+                        .chain(find_refused_copies(state, *id))
+                        .chain(find_plain_traffic(state, *id)),
                 );
                 let mut examination = Examination::from(problems).with_failovers(state, *id, *now);
                 if !state.node(*id)?.description.missing_programs.is_empty() {
                     examination.repeat_by(now.plus(PROGRAM_INTERVAL));
+                }
+                if !state.node(*id)?.plain_peers.is_empty() {
+                    examination.repeat_by(now.plus(PLAIN_TRAFFIC_INTERVAL));
                 }
                 examination
             }

@@ -205,9 +205,15 @@ impl Queue {
             }
             // The problem of a lost node tells about its volumes.
             Event::StandbyPromoted { from, .. } => self.add(Part::Node(*from)),
+            Event::PlainPeersAdded { node, peers } | Event::PlainPeersRemoved { node, peers } => {
+                self.add_node(state, *node);
+                peers.iter().for_each(|peer| self.add(Part::Node(*peer)));
+            }
             Event::AdoptionRecorded { adoption } => self.add(Part::Node(adoption.node)),
             Event::AdoptionEnded { node, .. } => self.add(Part::Node(*node)),
-            Event::ClusterActivated | Event::ClusterRepositorySet { .. } => self.needs_all = true,
+            Event::ClusterActivated | Event::ClusterRepositorySet { .. } | Event::PrivateRangesSet { .. } => {
+                self.needs_all = true
+            }
             Event::SourceRecorded { source } => self.add(Part::Source(source.name.clone())),
             Event::SourceRemoved { name } => self.add(Part::Source(name.clone())),
             Event::TargetRecorded { target } => self.add(Part::Target(target.spec.name.clone())),

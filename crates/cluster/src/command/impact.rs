@@ -156,6 +156,7 @@ impl Command {
             | Command::CreateNetwork { .. }
             | Command::RemoveNetwork { .. }
             | Command::SetSubnetPool { .. }
+            | Command::SetPrivateRanges { .. }
             | Command::ConnectTask { .. }
             | Command::DisconnectTask { .. }
             | Command::SetRegistry { .. }

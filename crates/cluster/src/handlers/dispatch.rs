@@ -185,6 +185,7 @@ impl Command {
             Command::CreateNetwork { name, spec } => networks::create(name, spec),
             Command::RemoveNetwork { name } => networks::remove(name),
             Command::SetSubnetPool { pool } => networks::subnet_pool::set(*pool),
+            Command::SetPrivateRanges { ranges } => networks::encryption::set_private_ranges(ranges),
             Command::ConnectTask { task, network, aliases, address } => {
                 connections::connect(*task, network, aliases, *address)
             }

@@ -14,10 +14,14 @@ use crate::{
     access::{has_limited_routes, limit_routes},
     event::Event,
     level::Level,
-    model::{ProxyRecord, Service, VolumeSpec},
+    model::{AddressRange, ProxyRecord, Service, VolumeSpec},
+    peer_paths::SITE_LABEL,
     state::State,
 };
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 use wharf_routes::labels::is_traefik_label;
 
 /// Returns the events of all migrations on the way to the level `to`.
@@ -34,7 +38,27 @@ pub(super) fn migrate(state: &State, to: Level) -> Vec<Event> {
     if reaches(Level::RELEASES) {
         events.extend(super::releases::recording::record_existing_stacks(state));
     }
+    if reaches(Level::ENCRYPTION_WITHIN_SITE) {
+        events.extend(super::networks::encryption::derive_range_change(state, list_named_sites(state)));
+    }
     events
+}
+
+/// Returns the addresses of the nodes that have the same site label as another node. Below level 10, that
+/// was how an admin chose plain traffic.
+fn list_named_sites(state: &State) -> Vec<AddressRange> {
+    let mut sites: BTreeMap<&String, Vec<AddressRange>> = BTreeMap::new();
+    for node in state.nodes() {
+        if let Some(site) = node.labels.get(SITE_LABEL)
+            && let Ok(address) = node.description.address.parse::<AddressRange>()
+            && address.first().is_ipv4()
+            // An agent must not declare a whole range by reporting it as its address.
+            && address.prefix_length() == 32
+        {
+            sites.entry(site).or_default().push(address);
+        }
+    }
+    sites.into_values().filter(|addresses| addresses.len() > 1).flatten().collect()
 }
 
 /// Returns the events that make the routes of existing standalone containers need permits, when the level

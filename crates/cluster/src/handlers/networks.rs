@@ -6,6 +6,7 @@
 
 mod address_pool;
 pub(super) mod connections;
+pub(super) mod encryption;
 mod legacy_addresses;
 mod legacy_ports;
 pub(super) mod network_allocator;

@@ -4,6 +4,7 @@
 //! feature level that it needs and who may propose it. The final closure derives its events from the state.
 
 use super::{
+    networks::encryption::switch_pairs,
     rules::{Handler, Rules},
     volumes::backups,
 };
@@ -55,6 +56,7 @@ pub(crate) fn register(description: &NodeDescription) -> Handler<'_> {
             encrypts_outside_site: true,
             drain: None,
             refused_copies: Vec::new(),
+            plain_peers: imbl::OrdSet::new(),
         };
         let id = node.id;
         let mut events = vec![Event::NodeRegistered { node }];
@@ -270,12 +272,16 @@ pub(crate) fn set_labels<'a>(
 /// Stores the description that a node's agent has sent. If it claims the WireGuard key of another node, the
 /// node keeps its previous keys.
 pub(crate) fn describe(id: NodeId, description: &NodeDescription) -> Handler<'_> {
-    Rules::for_controllers(description.level()).with_effects(move |state| {
+    let handler = Rules::for_controllers(description.level()).with_effects(move |state| {
         let description = state.reject_foreign_keys(id, description);
         if *find_node(state, id)?.description == description {
             return Ok(Vec::new());
         }
         Ok(vec![Event::NodeDescribed { node: id, description: Arc::new(description) }])
+    });
+    handler.add_events(Level::ENCRYPTION_WITHIN_SITE, move |state| {
+        let is_ready = |peer: &Node| peer.status.state == NodeState::Ready;
+        Vec::from_iter(switch_pairs(state, id, &description.working_tunnels, is_ready))
     })
 }
 
@@ -288,7 +294,7 @@ pub(crate) fn set_states(nodes: &[(NodeId, NodeState, String)]) -> Handler<'_> {
             nodes.iter().map(|(node, ..)| AuditEntry::new("", state.node_name(*node))),
         )
     };
-    Rules::for_admins(Level::FIRST, audit).with_events(move |state| {
+    let handler = Rules::for_admins(Level::FIRST, audit).with_events(move |state| {
         // A ready node can have a message, for example about a full disk, which may change without its state.
         let is_new = |node: &Node, to: NodeState, message: &str| {
             node.status.state != to || (to == NodeState::Ready && node.status.message != message)
@@ -301,6 +307,18 @@ pub(crate) fn set_states(nodes: &[(NodeId, NodeState, String)]) -> Handler<'_> {
                 state: *to,
                 message: message.clone(),
             })
+            .collect()
+    });
+    // A pair whose tunnels have worked while one of its nodes was away switches when that node returns.
+    handler.add_events(Level::ENCRYPTION_WITHIN_SITE, move |state| {
+        let is_ready = |node: &Node| {
+            let change = nodes.iter().find(|(id, ..)| *id == node.id);
+            change.map_or(node.status.state, |(_, to, _)| *to) == NodeState::Ready
+        };
+        let ready = nodes.iter().filter(|(_, to, _)| *to == NodeState::Ready);
+        ready
+            .filter_map(|(id, ..)| state.node(*id))
+            .filter_map(|node| switch_pairs(state, node.id, &node.description.working_tunnels, is_ready))
             .collect()
     })
 }

@@ -529,3 +529,9 @@ impl Level {
     /// A user gives a service the image of another stack only with a permit.
     pub const OWNED_IMAGES: Level = Level::TENTH;
 }
+
+/// Features of level 10 for the traffic between nodes.
+impl Level {
+    /// Nodes of one site encrypt their traffic too, unless their network is private.
+    pub const ENCRYPTION_WITHIN_SITE: Level = Level::TENTH;
+}

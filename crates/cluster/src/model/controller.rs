@@ -74,6 +74,10 @@ pub struct ClusterInfo {
     /// Range from which networks get their subnets, unless it is the default. (Since feature level 7.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub subnet_pool: Option<super::Subnet>,
+    /// Addresses of nodes whose network an admin has declared private. The ranges are sorted, and do not
+    /// overlap. (Since feature level 10.)
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub private_ranges: Vec<super::AddressRange>,
     /// Identities that are locked out, because the last rotation of the authority ended before they had a new
     /// certificate. The keys are role and id. The value is the time at which the identity got its
     /// credentials, so the entry no longer matches once it gets new ones. (Since feature level 6.)

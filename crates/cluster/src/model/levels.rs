@@ -147,7 +147,12 @@ impl NodeDescription {
             limitations,
             missing_programs,
             disk_stamp,
+            is_in_vpn,
+            working_tunnels,
         } = self;
+        if *is_in_vpn || !working_tunnels.is_empty() {
+            return Level::ENCRYPTION_WITHIN_SITE;
+        }
         if *disk_stamp != 0 {
             return Level::REFUSED_COPIES;
         }
@@ -195,6 +200,10 @@ impl NodeDescription {
     #[must_use]
     pub fn lowered_to(&self, level: Level) -> NodeDescription {
         let mut lowered = self.clone();
+        if level < Level::ENCRYPTION_WITHIN_SITE {
+            lowered.is_in_vpn = false;
+            lowered.working_tunnels.clear();
+        }
         lowered.keeps_points &= level >= Level::NODE_POINTS;
         lowered.runs_pre_start &= level >= Level::PRE_START;
         if level < Level::REFUSED_COPIES {

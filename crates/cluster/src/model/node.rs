@@ -2,6 +2,7 @@
 
 use super::{CsiPlugin, Drain, NodeDevice, NodeVolumes, PluginScope, is_default};
 use crate::ids::{NodeId, Timestamp};
+use imbl::OrdSet;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
@@ -29,8 +30,7 @@ pub struct Node {
     /// Volume data on the node. (Since feature level 4.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub volumes: NodeVolumes,
-    /// True if its traffic is encrypted wherever it leaves a private network. Nodes that have joined below
-    /// feature level 6 do not ask for that.
+    /// False if it has joined below feature level 6. Such nodes are one site, whatever their addresses are.
     #[serde(default, skip_serializing_if = "is_default")]
     pub encrypts_outside_site: bool,
     /// Set while the node is drained, unless all its tasks were to go at once from the start. (Since feature
@@ -41,6 +41,10 @@ pub struct Node {
     /// the cluster forget them. (Since feature level 10.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub refused_copies: Vec<RefusedCopy>,
+    /// Nodes with which this one has exchanged plain packets, and whose encrypted tunnel has not worked yet.
+    /// Both nodes of a pair list each other. (Since feature level 10.)
+    #[serde(default, skip_serializing_if = "OrdSet::is_empty")]
+    pub plain_peers: OrdSet<NodeId>,
 }
 
 /// Machine that asked for the session of a node with an outdated disk, or while the node's agent responded on
@@ -261,6 +265,13 @@ pub struct NodeDescription {
     /// feature level 10.)
     #[serde(skip_serializing_if = "is_default")]
     pub disk_stamp: u64,
+    /// True if `address` is on the interface of a VPN, which encrypts by itself. (Since feature level 10.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_in_vpn: bool,
+    /// Some of the node's `plain_peers` that have answered a packet which it sent through WireGuard. (Since
+    /// feature level 10.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub working_tunnels: Vec<NodeId>,
 }
 
 /// Part of a node that keeps it from running new tasks.

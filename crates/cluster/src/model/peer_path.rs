@@ -1,4 +1,4 @@
-//! How the overlay traffic between two nodes travels. Nodes in one site, that is, one private network, reach
+//! How the overlay traffic between two nodes travels. Nodes in one site, that is, one local network, reach
 //! each other directly. Between sites, NAT gateways may allow connections in only one direction, or in none,
 //! so that a third node has to relay. [`crate::peer_paths`] chooses the path.
 
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 /// Path on which this node reaches a peer. All paths except `Plain` use WireGuard in every network.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum PeerPath {
-    /// Both nodes are in one site, so only encrypted networks use WireGuard.
+    /// Both nodes are in one site, and send plain packets. Only encrypted networks use WireGuard.
     #[default]
     Plain,
     /// Each node reaches the address of the other.

@@ -58,6 +58,11 @@ impl Domain for Cluster {
                     info.subnet_pool = Some(*pool);
                 }
             }
+            Event::PrivateRangesSet { ranges } => {
+                if let Some(info) = &mut state.cluster {
+                    info.private_ranges.clone_from(ranges);
+                }
+            }
             _ => {}
         }
     }
@@ -89,6 +94,7 @@ impl Domain for Cluster {
             Event::SubnetPoolSet { pool } => {
                 Content::new("cluster", "subnet pool", "changed", &pool.to_string())
             }
+            Event::PrivateRangesSet { .. } => Content::new("cluster", "private ranges", "changed", ""),
             _ => return None,
         })
     }

@@ -104,11 +104,14 @@ impl Event {
             | Event::ControllerRecorded { .. }
             | Event::ControllerRemoved { .. }
             | Event::SubnetPoolSet { .. }
+            | Event::PrivateRangesSet { .. }
             | Event::VaultSet { .. } => &Cluster,
             Event::NodeRegistered { .. }
             | Event::NodeRemoved { .. }
             | Event::NodeRenamed { .. }
             | Event::NodeCopiesSet { .. }
+            | Event::PlainPeersAdded { .. }
+            | Event::PlainPeersRemoved { .. }
             | Event::NodeDescribed { .. }
             | Event::NodeStateChanged { .. }
             | Event::AvailabilityChanged { .. }

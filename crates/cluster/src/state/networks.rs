@@ -298,4 +298,10 @@ impl State {
         let chosen = self.cluster.as_ref().and_then(|info| info.subnet_pool);
         chosen.unwrap_or_else(|| Subnet::new(DEFAULT_POOL.0, DEFAULT_POOL.1))
     }
+
+    /// Returns the addresses of the nodes whose network an admin has declared private, in order.
+    #[must_use]
+    pub fn private_ranges(&self) -> &[crate::model::AddressRange] {
+        self.cluster.as_ref().map(|info| info.private_ranges.as_slice()).unwrap_or_default()
+    }
 }

@@ -34,6 +34,15 @@ impl State {
         (availability == Availability::Drained).then(|| Drain { is_hurried: true, ..drain.clone() })
     }
 
+    /// Calls `edit` for both nodes of each pair, with the node and the id of the other one.
+    fn change_pairs(&mut self, node: NodeId, peers: &[NodeId], edit: impl Fn(&mut Node, NodeId)) {
+        for (own, other) in peers.iter().flat_map(|peer| [(node, *peer), (*peer, node)]) {
+            if let Some(own) = get_mut(&mut self.nodes, &own) {
+                edit(own, other);
+            }
+        }
+    }
+
     fn record_removal(&mut self, node: &Node) {
         let name = node.name.clone();
         let address = node.description.address.clone();
@@ -66,6 +75,8 @@ impl Domain for Nodes {
                     state.index_node_labels(node.id, &BTreeMap::new());
                     state.remove_wireguard_keys(node.id, &node.description);
                     state.record_removal(&node);
+                    let peers = Vec::from_iter(node.plain_peers.iter().copied());
+                    state.change_pairs(node.id, &peers, |own, other| _ = own.plain_peers.remove(&other));
                 }
             }
             Event::NodeRenamed { node: id, name } => {
@@ -78,6 +89,12 @@ impl Domain for Nodes {
                 if let Some(node) = get_mut(&mut state.nodes, id) {
                     node.refused_copies.clone_from(copies);
                 }
+            }
+            Event::PlainPeersAdded { node, peers } => {
+                state.change_pairs(*node, peers, |own, other| _ = own.plain_peers.insert(other));
+            }
+            Event::PlainPeersRemoved { node, peers } => {
+                state.change_pairs(*node, peers, |own, other| _ = own.plain_peers.remove(&other));
             }
             Event::NodeDescribed { node: id, description } => {
                 let Some(node) = get_mut(&mut state.nodes, id) else { return };

@@ -22,6 +22,7 @@ fn create_node() -> Node {
         encrypts_outside_site: true,
         drain: None,
         refused_copies: Vec::new(),
+        plain_peers: imbl::OrdSet::new(),
         status: NodeStatus { state: NodeState::Ready, since: Timestamp(0), message: String::new() },
         description: Arc::new(NodeDescription {
             hostname: "host-1".to_owned(),

@@ -19,7 +19,9 @@ use crate::{
     failure::Result,
     firewall::{
         self, Gaps,
-        needs::{CONTROLLER_PORT, Host, Port, REGISTRY_PORT, Source, TUNNEL_PORT, is_private},
+        needs::{
+            CONTROLLER_PORT, Host, Port, REGISTRY_PORT, Source, TUNNEL_PORT, WIREGUARD_PORT, is_private,
+        },
     },
     members::{Members, SSH_LABEL},
     output::advise_wharf,
@@ -54,6 +56,8 @@ pub(super) struct PortPlan<'a> {
     named: usize,
     /// Addresses of the existing controllers; empty if the first machine creates the cluster.
     controllers: Vec<String>,
+    /// Names of the new machines that will encrypt their traffic.
+    encrypting: BTreeSet<String>,
 }
 
 /// Machine that takes part in the plan, with the rules that its firewall lacks.
@@ -133,6 +137,7 @@ impl<'a> PortPlan<'a> {
         existing: &'a [Machine],
         members: Option<&Members>,
         proxy: Option<&ProxyDescription>,
+        encrypting: BTreeSet<String>,
     ) -> Self {
         let mut named_hosts = Vec::new();
         for (position, addition) in additions.iter().enumerate() {
@@ -167,7 +172,12 @@ impl<'a> PortPlan<'a> {
                 parties.push(create_party(machine, host, needs));
             }
         }
-        PortPlan { parties, named, controllers: members.map(Members::list_addresses).unwrap_or_default() }
+        PortPlan {
+            parties,
+            named,
+            encrypting,
+            controllers: members.map(Members::list_addresses).unwrap_or_default(),
+        }
     }
 
     pub(super) fn describe(&self) -> Vec<String> {
@@ -221,7 +231,10 @@ impl<'a> PortPlan<'a> {
             // nothing. But every machine must reach the controllers and registries.
             let is_direct =
                 !is_private(to.host.address) || (is_private_cluster && from.host.is_next_to(&to.host));
-            for port in from.host.list_used_ports(&to.host) {
+            let encrypts = [from, to].iter().any(|party| self.encrypting.contains(&party.machine.shell.name));
+            let is_plain = !encrypts && from.host.is_next_to(&to.host);
+            let unused_port = if is_plain { WIREGUARD_PORT } else { TUNNEL_PORT };
+            for port in from.host.list_used_ports(&to.host).into_iter().filter(|port| *port != unused_port) {
                 let is_needed = is_direct || port == CONTROLLER_PORT || port == REGISTRY_PORT;
                 let needs_rule = to.gaps.blocks(&from.host.name, port);
                 if is_needed && self.can_probe(to, port) && round.covers(needs_rule) {
@@ -380,8 +393,7 @@ impl Party<'_> {
         let effect = match port {
             CONTROLLER_PORT => "which nodes need to join",
             REGISTRY_PORT => "which nodes need for images",
-            TUNNEL_PORT => "which containers need to reach each other",
-            _ if port.is_udp() => "which encrypted traffic needs",
+            _ if port.is_udp() => "which containers need to reach each other",
             _ => "without which each node pulls all images from the registry",
         };
         let text = format!(
@@ -393,7 +405,7 @@ impl Party<'_> {
         // subnet. Between other subnets, NAT may be the cause, and then the nodes find another way.
         let shares_subnet =
             sources.iter().any(|host| host.address.octets()[..3] == self.host.address.octets()[..3]);
-        let is_problem = port == CONTROLLER_PORT || (port == TUNNEL_PORT && shares_subnet);
+        let is_problem = port == CONTROLLER_PORT || (port.is_udp() && shares_subnet);
         Finding { is_problem, ..Finding::problem(&self.machine.shell.name, &text) }
     }
 }

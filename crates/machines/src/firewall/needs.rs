@@ -1,9 +1,10 @@
 //! Decides which ports a machine's firewall must open, and for which senders. It has no side effects.
 //!
-//! Every node needs the ports of the controllers and registries. Two nodes in one private network also use
-//! the unencrypted tunnel port. The ports of WireGuard and of the exchange of images are needed wherever one
-//! node can reach the other. The sender's address in a rule is its own address within its network, and
-//! otherwise the address of its NAT gateway. For a machine that has not joined yet, both have to be guessed.
+//! Every node needs the ports of the controllers and registries. Two nodes in one local network also get the
+//! unencrypted tunnel port, so that an admin can declare it private. The ports of WireGuard and of the
+//! exchange of images are needed wherever one node can reach the other. The sender's address in a rule is its
+//! own address within its network, and otherwise the address of its NAT gateway. For a machine that has not
+//! joined yet, both have to be guessed.
 
 use crate::{
     facts::{AGENT, CONTROLLER, REGISTRY},

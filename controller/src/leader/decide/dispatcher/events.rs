@@ -204,6 +204,9 @@ impl DispatcherState {
             | Event::ProjectApplied { .. }
             | Event::VaultSet { .. }
             | Event::SubnetPoolSet { .. }
+            | Event::PrivateRangesSet { .. }
+            | Event::PlainPeersAdded { .. }
+            | Event::PlainPeersRemoved { .. }
             | Event::VolumeRecorded { .. }
             | Event::VolumePlaced { .. }
             | Event::VolumeReserved { .. }

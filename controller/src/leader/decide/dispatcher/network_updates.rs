@@ -22,6 +22,7 @@ use wharf_cluster::{
     ids::{NodeId, ServiceId, TaskId},
     local_name::{find_naming_stack, local_name},
     model::{self, EndpointMode, INGRESS_NETWORK, Network, NetworkDriver, PortMode, Subnet},
+    peer_paths::{PeerPath, Protection, choose_protection},
     state::{State, select_route_labels},
 };
 use wharf_proto::convert::encode_allowed_sources;
@@ -202,11 +203,7 @@ impl NetworkUpdates {
                     // always use WireGuard, so the keys are included.
                     let partners = context.networks.peers.relays.list_partners(self.node);
                     let nodes = partners.filter_map(|(id, way)| {
-                        Some(describe_peer(
-                            context.state.node(id)?,
-                            way,
-                            /* is_in_encrypted_network */ true,
-                        ))
+                        Some(describe_peer(context.state.node(id)?, way, /* is_key_wanted */ true))
                     });
                     update.relay_partners = Some(RelayPartners { nodes: nodes.collect() });
                 }
@@ -285,13 +282,20 @@ impl NetworkUpdates {
         }
         let peers = nodes.filter(|(id, _)| **id != self.node).filter_map(|(id, subnet)| {
             let peer = context.state.node(*id)?;
+            let protection = choose_protection(context.state, own, peer);
+            let path = match protection {
+                Protection::WireGuard => context.networks.peers.relays.choose_path(own, peer),
+                Protection::Private | Protection::Pending => PeerPath::Plain,
+            };
+            let awaits_encryption = protection == Protection::Pending;
             Some(NetworkPeer {
+                awaits_encryption,
                 subnet: subnet.to_string(),
                 // Only the packet filter rules for published ports need these.
                 addresses: if is_ingress { peer.description.addresses.clone() } else { Vec::new() },
                 // Addresses of the peer's containers outside `subnet`, to which this node needs routes.
                 fixed_addresses: routed_addresses.get(id).cloned().unwrap_or_default(),
-                ..describe_peer(peer, context.networks.peers.relays.choose_path(own, peer), encrypted)
+                ..describe_peer(peer, path, encrypted || awaits_encryption)
             })
         });
         Some(peers.collect())

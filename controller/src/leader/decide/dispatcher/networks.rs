@@ -212,6 +212,12 @@ impl NetworkIndex {
                     }
                 }
             }
+            Event::PrivateRangesSet { .. } => {
+                state.nodes().for_each(|node| self.update_peer(state, node.id, notify));
+            }
+            Event::PlainPeersAdded { node, .. } | Event::PlainPeersRemoved { node, .. } => {
+                self.update_peer(state, *node, notify);
+            }
             Event::NodeRegistered { node } => self.update_peer(state, node.id, notify),
             Event::NodeDescribed { node, .. }
             | Event::NodeLabelled { node, .. }

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use wharf_cluster::{
     ids::NodeId,
     model::Node,
-    peer_paths::{PeerPath, Relays, SITE_LABEL, may_need_relay},
+    peer_paths::{PeerPath, Relays, SITE_LABEL, is_declared_private, may_need_relay},
     state::State,
 };
 use wharf_proto::v1::NetworkPeer;
@@ -37,6 +37,10 @@ struct PeerFacts {
     wireguard_key: String,
     is_rootless: bool,
     site: Option<String>,
+    is_in_vpn: bool,
+    is_declared_private: bool,
+    /// Number of nodes with which it awaits encryption.
+    plain_peers: usize,
 }
 
 /// Effects of a change of one node.
@@ -48,7 +52,7 @@ pub(super) struct PeerChanges {
 }
 
 impl PeerFacts {
-    fn of(node: &Node) -> Self {
+    fn of(state: &State, node: &Node) -> Self {
         let machine = &node.description;
         PeerFacts {
             address: machine.address.clone(),
@@ -57,6 +61,9 @@ impl PeerFacts {
             wireguard_key: machine.wireguard_key.clone(),
             is_rootless: machine.is_rootless(),
             site: node.labels.get(SITE_LABEL).cloned(),
+            is_in_vpn: machine.is_in_vpn,
+            is_declared_private: is_declared_private(state.private_ranges(), node),
+            plain_peers: node.plain_peers.len(),
         }
     }
 }
@@ -64,7 +71,7 @@ impl PeerFacts {
 impl PeerIndex {
     pub(super) fn from_state(state: &State) -> Self {
         PeerIndex {
-            facts: state.nodes().map(|node| (node.id, PeerFacts::of(node))).collect(),
+            facts: state.nodes().map(|node| (node.id, PeerFacts::of(state, node))).collect(),
             separated: state.nodes().filter(|node| may_need_relay(node)).map(|node| node.id).collect(),
             rootless: state
                 .nodes()
@@ -82,7 +89,7 @@ impl PeerIndex {
         self.rootless.remove(&id);
         self.separated.remove(&id);
         if let Some(node) = node {
-            self.facts.insert(id, PeerFacts::of(node));
+            self.facts.insert(id, PeerFacts::of(state, node));
             if node.description.is_rootless() {
                 self.rootless.insert(id);
             }
@@ -111,12 +118,13 @@ impl PeerIndex {
     }
 }
 
-/// Describes a node as the end of a tunnel. `path` tells how the receiving node reaches it.
-pub(super) fn describe_peer(node: &Node, path: PeerPath, is_in_encrypted_network: bool) -> NetworkPeer {
+/// Describes a node as the end of a tunnel. `path` tells how the receiving node reaches it. A plain
+/// path comes without the node's key, unless `is_key_wanted`.
+pub(super) fn describe_peer(node: &Node, path: PeerPath, is_key_wanted: bool) -> NetworkPeer {
     let machine = &node.description;
     // The plain path is the default. All other paths use WireGuard, even in a network that is not encrypted.
     let is_plain = path == PeerPath::Plain;
-    let needs_key = is_in_encrypted_network || !is_plain;
+    let needs_key = is_key_wanted || !is_plain;
     NetworkPeer {
         node: node.id.to_string(),
         address: machine.address.clone(),

@@ -111,6 +111,8 @@ fn node_commands() -> Vec<Command> {
         limitations: BTreeMap::new(),
         missing_programs: Vec::new(),
         disk_stamp: 0,
+        is_in_vpn: false,
+        working_tunnels: Vec::new(),
     };
     let with_hostname =
         |hostname: &str| NodeDescription { hostname: hostname.to_owned(), ..description.clone() };

@@ -20,7 +20,7 @@ pub(super) fn start_cluster(nodes: usize) -> (TestCluster, Vec<NodeId>) {
 }
 
 /// Applies a stack with one service, which has the alias `www` in the network `shop_back`.
-fn apply_stack(cluster: &mut TestCluster, network: NetworkSpec) {
+pub(super) fn apply_stack(cluster: &mut TestCluster, network: NetworkSpec) {
     // Enough slots for the tasks that the tests create.
     let mode = Mode::Replicated { replicas: 600 };
     let mut web = ServiceSpec { mode, ..ServiceSpec::default() };
@@ -120,14 +120,21 @@ fn a_node_gets_a_network_before_its_first_task_in_it() {
 }
 
 #[test]
-fn a_nodes_key_is_sent_only_for_encrypted_networks() {
+fn within_a_vpn_a_nodes_key_is_sent_only_for_encrypted_networks() {
     let (mut cluster, nodes) = start_cluster(2);
+    let description = v1::NodeDescription { is_in_vpn: true, ..cluster.describe(nodes[0]) };
+    cluster.send(nodes[0], agent_message::Message::Description(description));
+    cluster.apply_proposals();
     for node in &nodes {
         cluster.place(*node);
     }
     cluster.take_messages(nodes[0]);
     let describe = |cluster: &mut TestCluster, key: &str| {
-        let message = v1::NodeDescription { wireguard_key: key.to_owned(), ..cluster.describe(nodes[1]) };
+        let message = v1::NodeDescription {
+            wireguard_key: key.to_owned(),
+            is_in_vpn: true,
+            ..cluster.describe(nodes[1])
+        };
         let message = agent_message::Message::Description(message);
         cluster.send(nodes[1], message);
         cluster.apply_proposals();

@@ -1,8 +1,8 @@
 //! Ways between nodes of different sites, and their relays.
 
-use super::networks::{find_network_update, start_cluster};
+use super::networks::{apply_stack, find_network_update, start_cluster};
 use super::*;
-use wharf_cluster::level::Level;
+use wharf_cluster::{level::Level, model::NetworkSpec};
 
 /// Sets the address of a node, and the address of its router.
 fn set_addresses(cluster: &mut TestCluster, node: NodeId, address: &str, router: &str) {
@@ -33,9 +33,9 @@ fn read_ways(cluster: &mut TestCluster, node: NodeId) -> (Vec<String>, Vec<Strin
 #[test]
 fn the_way_between_two_nodes_follows_from_their_addresses() {
     for (own, other, way) in [
-        (("10.0.0.1", ""), ("192.168.0.1", ""), ""),
-        (("100.64.0.1", ""), ("100.127.0.1", ""), ""),
-        (("10.0.0.1", "192.0.2.1"), ("10.0.0.2", "192.0.2.1"), ""),
+        (("10.0.0.1", ""), ("192.168.0.1", ""), "direct"),
+        (("100.64.0.1", ""), ("100.127.0.1", ""), "direct"),
+        (("10.0.0.1", "192.0.2.1"), ("10.0.0.2", "192.0.2.1"), "direct"),
         (("192.0.2.1", ""), ("192.0.2.2", ""), "direct"),
         (("10.0.0.1", ""), ("192.0.2.2", ""), "outward"),
         (("10.0.0.1", ""), ("10.0.0.2", "192.0.2.1"), "inward"),
@@ -53,22 +53,101 @@ fn the_way_between_two_nodes_follows_from_their_addresses() {
     }
 }
 
+fn name_site(cluster: &mut TestCluster, node: NodeId, site: &str) {
+    let set = [("wharf.site".to_owned(), site.to_owned())].into();
+    cluster.execute(Command::SetNodeLabels { node, set, remove: Vec::new() });
+}
+
+fn declare_private(cluster: &mut TestCluster, ranges: &[&str]) {
+    let ranges = ranges.iter().map(|range| range.parse().unwrap()).collect();
+    cluster.execute(Command::SetPrivateRanges { ranges });
+}
+
+/// Changes the description of a node.
+fn report(cluster: &mut TestCluster, node: NodeId, change: impl Fn(&mut v1::NodeDescription)) {
+    let mut description = v1::NodeDescription::from(&*cluster.state.node(node).unwrap().description);
+    change(&mut description);
+    cluster.send(node, agent_message::Message::Description(description));
+    cluster.apply_proposals();
+}
+
+fn report_tunnels(cluster: &mut TestCluster, node: NodeId, peers: &[NodeId]) {
+    report(cluster, node, |own| own.working_tunnels = peers.iter().map(ToString::to_string).collect());
+}
+
+/// Returns how a node is told to reach its peers, in the update that waits for it.
+fn take_protections(cluster: &mut TestCluster, node: NodeId) -> Vec<&'static str> {
+    let messages = cluster.take_messages(node);
+    let peers = &find_network_update(&messages).unwrap().networks[0].peers;
+    let name = |peer: &v1::NetworkPeer| match (peer.way.as_str(), peer.awaits_encryption) {
+        ("", true) => "pending",
+        ("", false) => "plain",
+        _ => "encrypted",
+    };
+    peers.iter().map(name).collect()
+}
+
 #[test]
-fn an_upgrade_changes_no_way_but_labels_and_new_nodes_do() {
-    // These nodes have joined before the level was raised.
-    let (mut cluster, old) = start_cluster(2);
-    assert_eq!(cluster.state.level(), Level::NEWEST);
-    set_addresses(&mut cluster, old[0], "192.0.2.1", "");
-    set_addresses(&mut cluster, old[1], "192.0.2.2", "");
-    let new = add_node(&mut cluster, "192.0.2.3", "");
-    [old[0], old[1], new].into_iter().for_each(|node| _ = cluster.place(node));
-    assert_eq!(read_ways(&mut cluster, old[0]).0, ["", "direct"]);
-    for (node, site) in [(old[0], "east"), (old[1], "west"), (new, "east")] {
-        let set = [("wharf.site".to_owned(), site.to_owned())].into();
-        cluster.execute(Command::SetNodeLabels { node, set, remove: Vec::new() });
+fn only_a_private_range_or_a_vpn_makes_traffic_plain() {
+    let (mut cluster, _) = start_cluster(0);
+    let nodes = ["10.0.0.1", "10.0.0.2", "10.0.1.3"].map(|address| add_node(&mut cluster, address, ""));
+    for node in nodes {
+        cluster.place(node);
+        name_site(&mut cluster, node, "office");
     }
-    assert!(find_network_update(&cluster.take_messages(old[0])).is_some());
-    assert_eq!(read_ways(&mut cluster, old[0]).0, ["direct", ""]);
+    assert_eq!(take_protections(&mut cluster, nodes[0]), ["encrypted", "encrypted"]);
+    declare_private(&mut cluster, &["10.0.0.1", "10.0.0.0/24"]);
+    assert_eq!(take_protections(&mut cluster, nodes[0]), ["plain", "encrypted"]);
+    report(&mut cluster, nodes[2], |own| own.is_in_vpn = true);
+    assert_eq!(take_protections(&mut cluster, nodes[0]), ["plain", "encrypted"]);
+    report(&mut cluster, nodes[0], |own| own.is_in_vpn = true);
+    assert_eq!(take_protections(&mut cluster, nodes[0]), ["plain", "plain"]);
+    // The firewall may never have admitted encrypted packets.
+    declare_private(&mut cluster, &[]);
+    assert_eq!(take_protections(&mut cluster, nodes[0]), ["pending", "plain"]);
+    name_site(&mut cluster, nodes[2], "elsewhere");
+    assert_eq!(take_protections(&mut cluster, nodes[0]), ["pending", "encrypted"]);
+}
+
+#[test]
+fn after_an_upgrade_a_pair_switches_once_when_both_ends_have_a_working_tunnel() {
+    let (mut cluster, old) = TestCluster::new(4);
+    cluster.execute(Command::RaiseLevel { to: Level::NINTH });
+    apply_stack(&mut cluster, NetworkSpec::default());
+    for (number, node) in (1..).zip(&old) {
+        set_addresses(&mut cluster, *node, &format!("10.0.0.{number}"), "");
+        cluster.place(*node);
+    }
+    old[..2].iter().for_each(|node| name_site(&mut cluster, *node, "rack"));
+    assert_eq!(take_protections(&mut cluster, old[0]), ["plain"; 3]);
+    cluster.execute(Command::RaiseLevel { to: Level::NEWEST });
+    let new = add_node(&mut cluster, "10.0.0.9", "");
+    cluster.place(new);
+    assert_eq!(take_protections(&mut cluster, old[0]), ["plain", "pending", "pending", "encrypted"]);
+
+    let is_pending =
+        |cluster: &TestCluster, peer| cluster.state.node(old[0]).unwrap().plain_peers.contains(&peer);
+    report_tunnels(&mut cluster, old[0], &old[2..]);
+    assert!(is_pending(&cluster, old[2]), "one direction is not enough");
+    report_tunnels(&mut cluster, old[2], &old[..1]);
+    assert_eq!(take_protections(&mut cluster, old[0]), ["plain", "encrypted", "pending", "encrypted"]);
+    assert_eq!(take_protections(&mut cluster, old[2]), ["encrypted", "pending", "pending", "encrypted"]);
+    [old[0], old[2]].into_iter().for_each(|node| report_tunnels(&mut cluster, node, &[]));
+    assert!(!is_pending(&cluster, old[2]), "a broken tunnel brings no plain packets back");
+
+    // A node without its agent could not follow.
+    report_tunnels(&mut cluster, old[3], &old[..1]);
+    let set_state = |state| Command::SetNodeStates { nodes: vec![(old[3], state, String::new())] };
+    cluster.execute(set_state(NodeState::Down));
+    let working_tunnels = vec![old[3]];
+    let description = NodeDescription {
+        working_tunnels,
+        ..NodeDescription::clone(&cluster.state.node(old[0]).unwrap().description)
+    };
+    cluster.execute(Command::DescribeNode { node: old[0], description });
+    assert!(is_pending(&cluster, old[3]));
+    cluster.execute(set_state(NodeState::Ready));
+    assert!(!is_pending(&cluster, old[3]));
 }
 
 #[test]
