@@ -36,6 +36,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .boxed(".wharf.v1.Service.scaling")
         .boxed(".wharf.v1.Service.image_update")
         .boxed(".wharf.v1.StreamData.data.usage")
+        // Many results have this error.
+        .boxed(".wharf.v1.Refusal.cause")
         // These messages contain passwords. src/convert implements `Debug` without them.
         .skip_debug([".wharf.v1.RegistryLogin", ".wharf.v1.OpenRepository", ".wharf.v1.CsiCall"])
         .skip_debug([".wharf.v1.AddTargetRequest", ".wharf.v1.NewClusterRepository"])

@@ -144,7 +144,7 @@ fn invalid_dockerfile(error: &DockerfileError) -> Refusal {
     // When the cluster deploys from Git, it does not retry a commit whose build has failed with
     // `InvalidArgument`. So a transient error gets another code.
     let refusal = if error.is_transient { precondition_failed(error) } else { invalid_request(error) };
-    Refusal { cause: Some(cause), ..refusal }
+    Refusal { cause: Some(Box::new(cause)), ..refusal }
 }
 
 #[allow(clippy::needless_pass_by_value, reason = "map_err passes errors by value")]

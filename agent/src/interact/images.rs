@@ -48,7 +48,7 @@ pub(super) async fn run(
     let action = Action { builder, images, limits, sender };
     action.run(what, client).await.map_err(|error| {
         let cause = Cause { exit_code: error.exit_code, ..Cause::default() };
-        Refusal { cause: Some(cause), ..refusal(error.code, error.message) }
+        Refusal { cause: Some(Box::new(cause)), ..refusal(error.code, error.message) }
     })?;
     Ok(Ended::default())
 }

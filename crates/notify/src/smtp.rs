@@ -4,9 +4,10 @@
 //! `DATA` and `QUIT`. The first digit of a reply means success (2), "continue" (3), a temporary failure (4)
 //! or a permanent failure (5).
 //!
-//! The crate `lettre` (0.11) does not fit. A controller may only use the connection that it has checked against
-//! the permits of the target's owner. On such a connection, `lettre` has no TLS from the first byte, and its
-//! `STARTTLS` cannot use our TLS configuration. It also skips a refused recipient only on its own connections.
+//! The crate `lettre` (0.11) does not fit. A controller may only use the connection that it has checked
+//! against the permits of the target's owner. On such a connection, `lettre` has no TLS from the first byte,
+//! and its `STARTTLS` cannot use our TLS configuration. It also skips a refused recipient only on its own
+//! connections.
 
 use std::sync::Arc;
 

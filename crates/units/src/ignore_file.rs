@@ -1,5 +1,5 @@
-//! Parses `.dockerignore`, both for our builder and for Docker's client, which gets the patterns and leaves out
-//! the matching files of a build context.
+//! Parses `.dockerignore`, both for our builder and for Docker's client, which gets the patterns and leaves
+//! out the matching files of a build context.
 
 /// Returns the patterns of a `.dockerignore` file.
 #[must_use]

@@ -101,8 +101,8 @@ fn print_licences() -> Result<()> {
 }
 
 /// Checks the dependencies, the layers, the source files, the links and line widths of the documentation,
-/// that no fact is read from a sentence, and where feature levels are compared. Prints every problem before it
-/// fails.
+/// that no fact is read from a sentence, and where feature levels are compared. Prints every problem before
+/// it fails.
 fn tidy() -> Result<()> {
     let metadata = MetadataCommand::new().no_deps().exec().context("cannot read the workspace")?;
     let root = metadata.workspace_root.as_std_path();

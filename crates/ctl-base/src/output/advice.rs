@@ -2,8 +2,8 @@
 //! pasting them does not change another cluster, such as the original of a drill.
 //!
 //! Remedies, the commands of refusals and the client's own advice are a [`CommandLine`], which gets the
-//! option. Other commands are part of a sentence, such as the stored message of a task. A sentence may quote a
-//! program or a value, so it is never changed: one line at the end names the context instead.
+//! option. Other commands are part of a sentence, such as the stored message of a task. A sentence may quote
+//! a program or a value, so it is never changed: one line at the end names the context instead.
 
 use crate::{contexts::Contexts, failure::Failure};
 use std::{
