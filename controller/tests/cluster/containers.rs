@@ -100,7 +100,11 @@ async fn a_container_is_created_once_and_renamed() {
     let restart = RestartTasksRequest { request_id: new_request_id(), tasks: vec!["run/web.1".to_owned()] };
     let not_replaced = client.restart_tasks(restart).await.unwrap_err();
     assert!(not_replaced.message().contains("docker restart web"), "{not_replaced}");
-    let restart = RestartServiceRequest { request_id: new_request_id(), service: "run/web".to_owned() };
+    let restart = RestartServiceRequest {
+        request_id: new_request_id(),
+        service: "run/web".to_owned(),
+        accepts_loss: false,
+    };
     let not_replaced = client.restart_service(restart).await.unwrap_err();
     assert!(not_replaced.message().contains("docker restart web"), "{not_replaced}");
     let conflict = create(&mut client, request("web")).await.unwrap_err();

@@ -12,6 +12,15 @@ impl Client {
     /// # Errors
     /// As [`Client::call`], or if the cluster's feature level has no restart of several services.
     pub async fn restart_services(&self, names: &[String]) -> Result<()> {
+        self.restart_services_with(names, /* accepts_loss */ false).await
+    }
+
+    /// Works as [`Client::restart_services`]. With `accepts_loss`, the restart deletes the own files of tasks
+    /// where they fill a disk. Without it, a restart on a full disk is refused.
+    ///
+    /// # Errors
+    /// As [`Client::restart_services`].
+    pub async fn restart_services_with(&self, names: &[String], accepts_loss: bool) -> Result<()> {
         let mut stacks: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
         for name in names {
             let (stack, service) = name.split_once('/').unwrap_or(("", name));
@@ -30,26 +39,31 @@ impl Client {
             match Vec::from_iter(services).as_slice() {
                 [] => {}
                 // All feature levels have this call.
-                [service] => self.restart_one(format!("{stack}/{service}")).await?,
-                services => self.restart_several(stack, services).await?,
+                [service] => self.restart_one(format!("{stack}/{service}"), accepts_loss).await?,
+                services => self.restart_several(stack, services, accepts_loss).await?,
             }
             for job in jobs {
-                self.restart_one(job).await?;
+                self.restart_one(job, accepts_loss).await?;
             }
         }
         Ok(())
     }
 
-    async fn restart_one(&self, service: String) -> Result<()> {
-        let request = RestartServiceRequest { request_id: request_id(), service };
+    async fn restart_one(&self, service: String, accepts_loss: bool) -> Result<()> {
+        let request = RestartServiceRequest { request_id: request_id(), service, accepts_loss };
         self.write(request, |mut api, request| async move { api.restart_service(request).await }).await?;
         Ok(())
     }
 
-    async fn restart_several(&self, stack: &str, services: &[&str]) -> Result<()> {
+    async fn restart_several(&self, stack: &str, services: &[&str], accepts_loss: bool) -> Result<()> {
         self.check_stack_restart_level(stack).await?;
         let services = services.iter().map(ToString::to_string).collect();
-        let request = RestartServicesRequest { request_id: request_id(), stack: stack.to_owned(), services };
+        let request = RestartServicesRequest {
+            request_id: request_id(),
+            stack: stack.to_owned(),
+            services,
+            accepts_loss,
+        };
         self.write(request, |mut api, request| async move { api.restart_services(request).await }).await?;
         Ok(())
     }

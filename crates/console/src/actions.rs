@@ -125,7 +125,12 @@ async fn make_call(visitor: &Visitor, action: &str, form: &Fields) -> Result<Rep
         }
         // A restart of a job runs it, so both actions make the same call.
         "restart" | "run" => {
-            api.restart_service(RestartServiceRequest { request_id, service: name.clone() }).await?;
+            api.restart_service(RestartServiceRequest {
+                request_id,
+                service: name.clone(),
+                accepts_loss: false,
+            })
+            .await?;
             if action == "run" { format!("Running {name}.") } else { format!("Restarting {name}.") }
         }
         "check-images" => {

@@ -98,14 +98,14 @@ impl LargeContainer {
         let LargeContainer { name, service, directory, .. } = self;
         if !self.is_running {
             let text = format!("To delete all that {name} has written outside of volumes:");
-            return vec![offer(RemedyKind::FreeSpace, &text, &["restart", service])];
+            return vec![offer(RemedyKind::FreeSpace, &text, &["restart", service, "--accept-loss"])];
         }
         let text = format!("Look at the files of {name}, to delete what it does not need:");
         let mut remedies =
             vec![offer(RemedyKind::FreeSpace, &text, &["exec", name, "--", "ls", "-lhAS", directory])];
         if self.is_emptied_by_restart {
-            let text = "Or restart it, which now deletes all that it has written outside of volumes:";
-            remedies.push(offer(RemedyKind::FreeSpace, text, &["restart", name]));
+            let text = "Or restart its service, which deletes all that it has written outside of volumes:";
+            remedies.push(offer(RemedyKind::FreeSpace, text, &["restart", service, "--accept-loss"]));
         }
         remedies
     }

@@ -413,6 +413,9 @@ pub struct Restart {
     /// Exit immediately instead of waiting until the new tasks run
     #[arg(short, long)]
     pub detach: bool,
+    /// On a full disk, delete the files outside of volumes with which a service fills it
+    #[arg(long)]
+    pub accept_loss: bool,
     /// Accepted as in the commands that ask; a restart never asks
     #[arg(short = 'y', long = "yes", hide = true)]
     _yes: bool,

@@ -123,18 +123,17 @@ fn a_container_that_fills_the_disk_is_named_and_can_be_restarted() {
     cluster.apply(&format!(
         "name: shop\nservices:\n  leaky: {{image: {image}, init: true, restart: always, command: [sleep, 1d]}}\n"
     ));
-    // First the task is restarted, as the problem advises, and then the whole service.
-    for restarts_service in [false, true] {
-        let fill = "mkdir -p /var/spool && cat /dev/zero >/var/spool/junk; test -s /var/spool/junk";
-        cluster.run_ok(&["exec", "shop/leaky", "--", "sh", "-c", fill]);
-        let (problem, look) = wait_for_remedy(&cluster, "node-troubled:a1", "wharf exec shop/leaky.1");
-        let culprit = problem["details"][0].as_str().unwrap_or_default();
-        assert!(culprit.contains("shop/leaky.1") && culprit.ends_with("/var/spool"), "{problem}");
-        assert!(follow(&cluster, &look).contains("junk"));
-        let (_, restart) = wait_for_remedy(&cluster, "node-troubled:a1", "wharf restart shop/leaky.1");
-        follow(&cluster, if restarts_service { "wharf restart shop/leaky" } else { &restart });
-        wait_until_all_is_well(&cluster);
-    }
+    let fill = "mkdir -p /var/spool && cat /dev/zero >/var/spool/junk; test -s /var/spool/junk";
+    cluster.run_ok(&["exec", "shop/leaky", "--", "sh", "-c", fill]);
+    let (problem, look) = wait_for_remedy(&cluster, "node-troubled:a1", "wharf exec shop/leaky.1");
+    let culprit = problem["details"][0].as_str().unwrap_or_default();
+    assert!(culprit.contains("shop/leaky.1") && culprit.ends_with("/var/spool"), "{problem}");
+    let (_, refusal) = cluster.run_err(&["restart", "shop/leaky"]);
+    assert!(refusal.contains("wharf restart shop/leaky --accept-loss"), "{refusal}");
+    assert!(follow(&cluster, &look).contains("junk"));
+    let (_, restart) = wait_for_remedy(&cluster, "node-troubled:a1", "wharf restart shop/leaky");
+    follow(&cluster, &restart);
+    wait_until_all_is_well(&cluster);
 }
 
 #[test]

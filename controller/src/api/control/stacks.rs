@@ -25,11 +25,13 @@ use wharf_cluster::{
     preview::describe_scale_down,
     state::State,
 };
+use wharf_proto::attach_advice;
 use wharf_proto::v1::{
     ApplyStackRequest, PlannedNote, PromoteRolloutRequest, RemoveServiceRequest, RemoveStackRequest,
     ReportBuildRequest, RestartServiceRequest, RestartServicesRequest, ScaleServicesRequest,
     SwitchServicesRequest, WriteResponse,
 };
+use wharf_units::CommandLine;
 
 /// Largest number of services that one request names.
 const MAX_SERVICES: usize = 1000;
@@ -136,19 +138,46 @@ pub(super) async fn restart_service(
     if let Some(known) = call.published.state().service_named(&service) {
         check_not_a_container(known)?;
     }
-    write(call, &request.request_id, Command::RestartService { service }).await
+    let command = Command::RestartService { service: service.clone() };
+    if !request.accepts_loss {
+        check_full_disks(call, &command, &[service])?;
+    }
+    write(call, &request.request_id, command).await
+}
+
+/// Refuses a restart of services that may delete their own files, because those are on a full disk.
+fn check_full_disks(call: &Call, command: &Command, names: &[ServiceName]) -> Result<(), Status> {
+    let state = call.published.state();
+    let mut services = names.iter().filter_map(|name| state.service_named(name));
+    let Some((service, task)) =
+        services.find_map(|service| Some((service, state.find_files_on_full_disk(service)?)))
+    else {
+        return Ok(());
+    };
+    call.check(&state, command)?;
+    let advice = CommandLine::wharf(["restart", &service.name.to_string(), "--accept-loss"]);
+    let message = format!(
+        "the node of {} has a full disk, so a restart deletes what that task has written outside of volumes, if \
+         that fills the disk; free space first, or run: {advice}",
+        state.task_name(task)
+    );
+    Err(attach_advice(Status::failed_precondition(message), &[advice]))
 }
 
 pub(super) async fn restart_services(
     call: &Call,
     request: RestartServicesRequest,
 ) -> Result<WriteResponse, Status> {
-    let RestartServicesRequest { request_id, stack, services } = request;
+    let RestartServicesRequest { request_id, stack, services, accepts_loss } = request;
     if services.is_empty() || services.len() > MAX_SERVICES {
         return Err(Status::invalid_argument(format!("services: must name 1 to {MAX_SERVICES} services")));
     }
-    write(call, &request_id, Command::RestartServices { stack, services: services.into_iter().collect() })
-        .await
+    let names = Vec::from_iter(services.iter().map(|name| ServiceName::new(&stack, name)));
+    let command = Command::RestartServices { stack, services: services.into_iter().collect() };
+    if !accepts_loss {
+        check_full_disks(call, &command, &names)?;
+    }
+    write(call, &request_id, command).await
 }
 
 /// Stores or ends the failed build of a stack. A report that changes nothing is not proposed, so the usual

@@ -16,14 +16,16 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 /// Time for which a task stays after it has got an image volume with an unusual name.
 const NAMING_TIME: Duration = Duration::from_secs(5);
 
-/// Deletes ended tasks of a service: all tasks that are marked for removal, and the oldest of the remaining
-/// tasks. Also marks lost tasks as orphaned.
+/// Deletes ended tasks of a service: the oldest ones, and those that are marked for removal, unless they
+/// have the files of a sleeping service. Also marks lost tasks as orphaned.
 pub(super) fn delete_ended_tasks(context: &Context<'_>, changes: &mut ReconciliationBuilder) {
     let max_kept = find_max_kept_tasks(context);
     for slot in context.slots() {
         let ended = slot.tasks.iter().copied().filter(|task| task.is_final());
         let (removed, history): (Vec<_>, Vec<_>) =
             ended.partition(|task| task.desired == DesiredState::Remove);
+        let removed =
+            removed.into_iter().filter(|task| !context.state.sleeps_with_files(context.service, task));
         let mut needed = select_tasks_of_executions(context.service, &history);
         needed.extend(select_tasks_with_data(&history));
         // The tasks are sorted from the oldest to the newest, so the newest `max_kept` stay.
@@ -35,7 +37,7 @@ pub(super) fn delete_ended_tasks(context: &Context<'_>, changes: &mut Reconcilia
             needed.extend(of_replacement);
         }
         let surplus = oldest.iter().copied().filter(|task| !needed.contains(&task.id));
-        for task in removed.into_iter().chain(surplus) {
+        for task in removed.chain(surplus) {
             if !wait_for_naming(context, task, changes) {
                 changes.delete_task(task);
             }

@@ -63,7 +63,8 @@ fn list_slots_with_image_volumes(context: &Context<'_>) -> BTreeSet<Slot> {
 }
 
 /// Creates tasks in `missing` slots: first in those with image volumes, then in those of the services
-/// that share namespaces with it, then in those with the lowest free numbers.
+/// that share namespaces with it, then in those with files from before its sleep, then in those with the
+/// lowest free numbers.
 ///
 /// In a slot that is `leaving`, the new task may have to wait until the removed one has ended.
 fn add_slots(
@@ -83,9 +84,13 @@ fn add_slots(
         return;
     }
     let paired = pairing.iter().flat_map(Pairing::list_preferred);
+    let has_files = |slot: &SlotTasks<'_>| {
+        slot.tasks.iter().any(|task| context.state.sleeps_with_files(context.service, task))
+    };
     let all = list_slots_with_image_volumes(context)
         .into_iter()
         .chain(paired)
+        .chain(leaving.iter().filter(|slot| has_files(slot)).map(|slot| slot.slot))
         .chain((1..=u32::MAX).map(Slot::Replica));
     let mut seen = taken.clone();
     let free = all.filter(|slot| seen.insert(*slot));

@@ -3,11 +3,14 @@
 //! Docker restarts the same container, which keeps these files. Here a restart is a new task, which takes
 //! them over if its settings and its node are the same. Nothing of this is stored: the scheduler and
 //! the assignments of agents use it.
+//!
+//! No replacement that the cluster starts by itself deletes them. Jobs are the exception: their files end with
+//! each attempt, as they do with their success.
 
 use super::{Candidate, State};
 use crate::{
     level::Level,
-    model::{DesiredState, Node, StopReason, Task, TroubleCause},
+    model::{DesiredState, Node, ReleaseOrigin, Service, StopReason, Task, TaskState, TroubleCause},
 };
 
 impl Task {
@@ -19,24 +22,78 @@ impl Task {
 }
 
 impl State {
-    /// Returns whether a task has yet to start, and a user has restarted its service since the last task of
-    /// its slot was created. That task may have ended long before.
+    /// Returns whether a task has yet to start, and deletes the files that it takes over if they fill the
+    /// disk. The last task of its slot may have ended long before.
     #[must_use]
-    pub fn begins_by_restart(&self, task: &Task) -> bool {
-        let previous = self.find_restarted_task(task).and_then(|last| self.template_of(last));
-        let templates = previous.zip(self.template_of(task));
-        !task.status.has_started() && templates.is_some_and(|(old, new)| old.restarted != new.restarted)
+    pub fn frees_disk_at_start(&self, task: &Task) -> bool {
+        !task.status.has_started()
+            && self.find_restarted_task(task).is_some_and(|last| self.may_lose_files_to_full_disk(last))
+    }
+
+    /// Returns whether the files of a task are deleted at its end if they fill the disk.
+    #[must_use]
+    pub fn frees_disk_at_end(&self, task: &Task) -> bool {
+        task.ends_by_restart() && self.may_lose_files_to_full_disk(task)
+    }
+
+    /// Returns whether a user has restarted the service of a task whose node has a full disk. The controller
+    /// has asked for consent then. The restart of a task or of a dependency is none.
+    fn may_lose_files_to_full_disk(&self, task: &Task) -> bool {
+        let Some(service) = self.service(task.service) else { return false };
+        let is_restarted = self
+            .template_of(task)
+            .is_some_and(|template| template.restarted != service.spec.template.restarted);
+        let stack = self.stack(&service.name.stack);
+        let mut changes = stack.into_iter().flat_map(|stack| stack.list_changes(&service.name.service));
+        is_restarted
+            && self.has_full_disk(task)
+            && changes.find(|(_, change)| change.replaces_tasks).is_some_and(|(release, _)| {
+                let mut dependencies = service.spec.depends_on.iter();
+                release.origin == ReleaseOrigin::Restart
+                    && !dependencies
+                        .any(|(name, needed)| needed.restart && release.services.contains_key(name))
+            })
+    }
+
+    /// Returns a task whose files a restart of `service` would delete if they fill the disk of its node.
+    #[must_use]
+    pub fn find_files_on_full_disk(&self, service: &Service) -> Option<&Task> {
+        let mut tasks = self.tasks_of(service.id).map(|task| &**task);
+        tasks.find(|task| task.status.has_started() && self.has_full_disk(task) && self.keeps_files(task))
+    }
+
+    fn has_full_disk(&self, task: &Task) -> bool {
+        let node = task.node.and_then(|node| self.node(node));
+        node.is_some_and(|node| node.description.trouble_cause == Some(TroubleCause::Disk))
+    }
+
+    /// Returns whether a task was removed to let its service sleep, and stays until another one has started
+    /// with its files.
+    pub(crate) fn sleeps_with_files(&self, service: &Service, task: &Task) -> bool {
+        let has_taken_over = |other: &Task| {
+            other.status.has_started()
+                && (other.is_wanted() || (other.slot == task.slot && other.id > task.id))
+        };
+        task.desired == DesiredState::Remove
+            && service.spec.can_sleep()
+            && !service.removing
+            && task.status.has_started()
+            && task.status.state != TaskState::Orphaned
+            && !self.tasks_of(service.id).any(|other| has_taken_over(other))
     }
 
     /// Returns whether a task's root filesystem stays when it ends, because a restart may need it.
     #[must_use]
     pub fn keeps_files(&self, task: &Task) -> bool {
         let Some(service) = self.service(task.service) else { return false };
-        if service.is_run() || service.spec.mode.is_job() || !self.follows_compose(service) {
+        if service.is_run() || service.spec.mode.is_job() {
             return false;
         }
         if task.desired <= DesiredState::Running && !task.is_final() {
             return true;
+        }
+        if task.desired == DesiredState::Remove {
+            return self.sleeps_with_files(service, task);
         }
         let may_be_restarted = matches!(
             task.stop_reason,
@@ -58,7 +115,6 @@ impl State {
             |other: &Task| other.id > task.id && other.is_wanted() && other.status.has_started();
         // Adopted files are data, so they pass to any successor with the same settings.
         (service.spec.has_adopted_files() || may_be_restarted)
-            && task.desired != DesiredState::Remove
             && !self.slot_tasks(task.service, task.slot).any(|other| has_taken_over(other))
     }
 
@@ -88,8 +144,8 @@ impl State {
     }
 
     /// Returns whether a node with a full disk takes a task all the same, because a user restarts the
-    /// slot or its service, and no other node takes tasks. The end of the previous task deletes its files,
-    /// which may be what fills the disk.
+    /// slot or its service, and no other node takes tasks. The restart of a service may delete the files
+    /// that fill the disk.
     pub(crate) fn restarts_despite_full_disk(&self, candidate: Candidate<'_>, node: &Node) -> bool {
         if self.level() < Level::RESTARTS_DESPITE_FULL_DISK
             || node.description.trouble_cause != Some(TroubleCause::Disk)
@@ -124,8 +180,13 @@ impl State {
     }
 
     fn can_pass_files(&self, from: &Task, to: &Task) -> bool {
+        // Users of Swarm expect a new container from `docker service update --force`.
+        let follows_compose =
+            || self.service(to.service).is_some_and(|service| self.follows_compose(service));
         let is_restart = || match (self.template_of(from), self.template_of(to)) {
-            (Some(old), Some(new)) => self.passes_files(old, new),
+            (Some(old), Some(new)) => {
+                self.passes_files(old, new) && (old.restarted == new.restarted || follows_compose())
+            }
             _ => false,
         };
         self.keeps_files(from) && (from.template_version == to.template_version || is_restart())

@@ -34,7 +34,7 @@ fn end_web(world: &mut World, ended_with_machine: bool) -> Vec<(String, bool)> {
     let successor = world.tasks("shop/web").into_iter().max_by_key(|task| task.id).unwrap();
     // Only a user's restart may delete files on a full disk.
     assert!(!world.state.task(task.id).unwrap().ends_by_restart());
-    assert!(!world.state.begins_by_restart(&successor));
+    assert!(!world.state.frees_disk_at_start(&successor));
     assert!(successor.id > task.id && successor.node.is_some(), "{successor:?}");
     let awaited = list_awaited_services(&world.state, &successor).into_iter();
     awaited.map(|(name, needs_health)| (name.to_string(), needs_health)).collect()
@@ -83,7 +83,7 @@ fn tasks_that_return_after_a_drain_keep_their_order_and_their_files() {
     let awaited = list_awaited_services(&world.state, &successor);
     assert_eq!(awaited.get(&ServiceName::new("shop", "db")), Some(&true), "{successor:?}");
     assert!(world.state.list_predecessors(&successor).iter().any(|task| task.id == first));
-    assert!(!world.state.begins_by_restart(&successor));
+    assert!(!world.state.frees_disk_at_start(&successor));
 }
 
 #[test]
@@ -103,7 +103,13 @@ fn the_only_node_restarts_a_service_although_its_disk_is_full() {
     world.run_for(60_000);
     let restarted = world.running("shop/web").remove(0).id;
     assert_ne!(restarted, before);
-    assert!(world.state.task(before).unwrap().ends_by_restart());
+    assert!(world.state.frees_disk_at_end(world.state.task(before).unwrap()));
+    // Nobody has agreed to the loss of the files if only a task is restarted.
+    let tasks = vec![(restarted, wharf_cluster::model::DesiredState::Shutdown)];
+    world.request(Command::SetDesired { tasks }).unwrap();
+    assert!(!world.state.frees_disk_at_end(world.state.task(restarted).unwrap()));
+    world.run_for(60_000);
+    let restarted = world.running("shop/web").remove(0).id;
     // An update needs space for its image, so it waits.
     world.apply("shop", vec![("web", replicated("web:2", 1))]).unwrap();
     world.run_for(10_000);

@@ -76,6 +76,24 @@ fn a_restart_stays_on_its_node_and_an_update_begins_anew() {
 }
 
 #[test]
+fn a_service_of_swarm_loses_its_files_only_when_a_user_asks() {
+    let mut world = World::at_newest_level(1);
+    let spec = modify(web("web:1"), |spec| spec.docker_settings = "{}".to_owned());
+    world.apply("shop", vec![("web", spec)]).unwrap();
+    world.run_until_idle();
+    let first = world.running(WEB).remove(0);
+    let second = fail(&mut world, &first);
+    assert_eq!(list_predecessors(&world, &second), [first.id]);
+    world.run_until_idle();
+
+    world.request(Command::RestartService { service: WEB.parse().unwrap() }).unwrap();
+    world.run_leader();
+    world.schedule();
+    let third = world.tasks(WEB).pop().unwrap();
+    assert!(third.id > second.id && list_predecessors(&world, &third).is_empty());
+}
+
+#[test]
 fn a_recreation_begins_anew_once() {
     let (mut world, first) = start();
     let apply = |world: &mut World, recreated| {

@@ -128,6 +128,29 @@ impl Rig {
 }
 
 #[test]
+fn a_service_wakes_with_the_files_that_it_has_slept_with() {
+    let mut rig = Rig::new(2, vec![("web", sleeper("web:1"))]);
+    assert_eq!(rig.activity(WEB), Asleep);
+    let slept = rig.world.tasks(WEB).remove(0);
+    assert!(slept.is_final() && rig.world.state.keeps_files(&slept));
+    rig.requested = Some(WEB);
+    rig.scale();
+    rig.world.run_leader();
+    rig.world.schedule();
+    let next = rig.world.tasks(WEB).pop().unwrap();
+    assert_eq!(
+        Vec::from_iter(rig.world.state.list_predecessors(&next).iter().map(|task| task.id)),
+        [slept.id]
+    );
+    rig.run(5);
+    assert_eq!(Vec::from_iter(rig.world.tasks(WEB).iter().map(|task| task.id)), [next.id]);
+    // A user's scaling keeps nothing.
+    rig.set_replicas(WEB, 0);
+    rig.run(5);
+    assert!(rig.world.tasks(WEB).is_empty());
+}
+
+#[test]
 fn a_service_is_stopped_asleep_waking_or_running_and_says_why_it_is_awake() {
     let mut rig = Rig::new(1, vec![("web", sleeper("web:1"))]);
     assert_eq!((rig.activity(WEB), rig.awake_reason(WEB)), (Asleep, ""));

@@ -94,7 +94,7 @@ fn a_full_disk_names_its_container_in_details_and_remedies() {
     let private = cause.remedies.iter().filter(|remedy| remedy.belongs_to_details());
     assert_eq!(
         Vec::from_iter(private.map(|remedy| remedy.command.as_str())),
-        ["wharf exec shop/web.1 -- ls -lhAS '/my tmp'", "wharf restart shop/web.1"]
+        ["wharf exec shop/web.1 -- ls -lhAS '/my tmp'", "wharf restart shop/web --accept-loss"]
     );
 }
 

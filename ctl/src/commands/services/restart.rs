@@ -58,7 +58,7 @@ pub(crate) async fn restart(client: &Client, args: Restart, wait_timeout: Durati
     let followed: Vec<String> =
         affected.into_iter().filter(|service| !containers.contains(service)).collect();
     let before = follow::record_state_of_services(client, &followed).await?;
-    client.restart_services(&services).await?;
+    client.restart_services_with(&services, args.accept_loss).await?;
     if !single_tasks.is_empty() {
         let request = RestartTasksRequest { request_id: request_id(), tasks: single_tasks };
         client.write(request, async |mut api, request| api.restart_tasks(request).await).await?;

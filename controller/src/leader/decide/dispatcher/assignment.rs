@@ -306,8 +306,8 @@ impl Assignment {
             // These four matter when the task stops or starts, and are sent again with each desired state.
             runs_once: state.runs_once(task),
             keeps_files: state.keeps_files(task),
-            ends_by_restart: task.ends_by_restart(),
-            begins_by_restart: state.begins_by_restart(task),
+            ends_by_restart: state.frees_disk_at_end(task),
+            begins_by_restart: state.frees_disk_at_start(task),
             predecessors: state.list_predecessors(task).iter().map(|other| other.id.to_string()).collect(),
             moving: task.moving.as_ref().map(|moving| TaskMove {
                 number: moving.number,
