@@ -22,7 +22,7 @@ pub use nested::{
     CopiedVolumes, list_companions, list_inner_volumes, list_nested_volumes, select_copied_volumes,
 };
 pub use rollback::list_unshared_volumes;
-pub(crate) use rollback::{mount_current_volumes, share_regained_volumes};
+pub(crate) use rollback::{find_hidden_volume, mount_current_volumes, share_regained_volumes};
 
 use crate::{
     ids::NodeId,

@@ -160,7 +160,7 @@ pub fn drop_failed_versions(problem: &mut Problem, state: &State, service: &Serv
                 "If the previous image can read the present data, return to it:".to_owned()
             }
             RiskKind::LeftData => format!("To leave what it has written to {}, and go back:", risk.data),
-            RiskKind::SecondWriter(_) => return false,
+            RiskKind::SecondWriter(_) | RiskKind::HiddenFrom(_) => return false,
         };
         let (name, number) = (service.name.to_string(), version.to_string());
         let arguments = ["rollout", "undo", name.as_str(), "--to", number.as_str(), "--accept-loss"];

@@ -168,20 +168,44 @@ pub fn list_unshared_volumes<'a>(state: &'a State, service: &Service) -> Vec<(&'
     let mut hidden = Vec::new();
     for volume in after.difference(&before).filter_map(|name| state.volume(name)) {
         let Some(directory) = volume.spec.directory.as_deref() else { continue };
-        let overlaps = |mount: &Mount| {
-            let MountKind::Project { source, .. } = &mount.kind else { return false };
-            find_inner_path(source, &directory.path).is_some()
-                || find_inner_path(&directory.path, source).is_some()
-        };
         for reader in state.services_of(&service.name.stack).filter(|reader| !reader.removing) {
             let container = &reader.spec.template.container;
-            if container.mounts.iter().any(overlaps) && !list_volume_names(container).contains(&*volume.name)
+            if has_project_files_at(container, &directory.path)
+                && !list_volume_names(container).contains(&*volume.name)
             {
                 hidden.push((&**volume, &**reader));
             }
         }
     }
     hidden
+}
+
+/// Returns a volume that the rollback of `service` hides from a global service, with that service. `stack` is
+/// from before the rollback, and `after` the state with it.
+pub(crate) fn find_hidden_volume<'a>(
+    stack: &Stack,
+    after: &'a State,
+    service: &Service,
+) -> Option<(&'a Volume, &'a Service)> {
+    list_unshared_volumes(after, service).into_iter().find(|(volume, reader)| {
+        // A service that had only the project's files beside the volume has chosen that.
+        let is_new_reader =
+            find_change_since(stack, &reader.name.service, &volume.name).is_some_and(|change| {
+                let earlier = change.before.as_deref().zip(volume.spec.directory.as_deref());
+                earlier.is_none_or(|(spec, directory)| {
+                    !has_project_files_at(&spec.template.container, &directory.path)
+                })
+            });
+        reader.spec.mode.is_global() && is_new_reader
+    })
+}
+
+/// Returns whether a container mounts only the project's files of `path`, of a part of it, or of a parent.
+fn has_project_files_at(container: &ContainerSpec, path: &str) -> bool {
+    container.mounts.iter().any(|mount| {
+        let MountKind::Project { source, .. } = &mount.kind else { return false };
+        find_inner_path(source, path).is_some() || find_inner_path(path, source).is_some()
+    })
 }
 
 fn list_volume_names(container: &ContainerSpec) -> BTreeSet<&str> {

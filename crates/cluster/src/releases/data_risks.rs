@@ -7,6 +7,7 @@
 use crate::{
     command::{Rollback, UnstartedImage},
     data_effects::{DataEffect, DeclaredVolumes, EffectKind, find_started_spec, list_data_effects},
+    directories::find_hidden_volume,
     event::Event,
     handlers::derive_rollback,
     model::{
@@ -54,6 +55,8 @@ pub enum RiskKind {
     SecondWriter(String),
     /// The service has started on the data, and would go on without it.
     LeftData,
+    /// The service would write the data again, and this global service would not see that.
+    HiddenFrom(ServiceName),
 }
 
 impl DataRisk {
@@ -73,6 +76,9 @@ impl DataRisk {
                 )
             }
             RiskKind::SecondWriter(other) => format!("it would write to {data} together with {other}"),
+            RiskKind::HiddenFrom(reader) => {
+                format!("it would write to {data}, which the global service {reader} cannot see")
+            }
             RiskKind::LeftData => {
                 format!(
                     "it has started on {data}, and its earlier version does not get what it has written there"
@@ -119,7 +125,9 @@ pub(super) fn list_risks(state: &State, rollback: &Rollback, events: &[Event]) -
             risks.insert(effect.service.clone(), risk);
         }
     }
-    for risk in check.started.keys().filter_map(|name| check.judge_reader(name)) {
+    let readers = check.started.keys().filter_map(|name| check.judge_reader(name));
+    let hiders = after.services_of(&stack.name).filter_map(|service| check.judge_hiding(&after, service));
+    for risk in readers.chain(hiders) {
         risks.entry(risk.service.clone()).or_insert(risk);
     }
     risks.into_values().collect()
@@ -263,6 +271,22 @@ impl<'a> Check<'a> {
             earlier: get_image(restored).to_owned(),
         };
         Some(DataRisk { service, data, kind, counterpart: None, displaces_other: false })
+    }
+
+    /// Returns the risk of a service whose return makes a path of the project writable again, while a global
+    /// service keeps only the project's files there.
+    fn judge_hiding(&self, after: &State, restored: &Service) -> Option<DataRisk> {
+        if self.state.service(restored.id)?.template_version == restored.template_version {
+            return None;
+        }
+        let (volume, reader) = find_hidden_volume(self.stack, after, restored)?;
+        Some(DataRisk {
+            service: restored.name.clone(),
+            data: DataId::parse(&volume.name),
+            kind: RiskKind::HiddenFrom(reader.name.clone()),
+            counterpart: None,
+            displaces_other: false,
+        })
     }
 
     /// Returns false if `other` could already write the data when the returning service last had it.

@@ -99,6 +99,9 @@ fn explain(scope: Scope<'_>, risk: &DataRisk) -> (String, String) {
     let exists = scope.find_service(name).is_some();
     let reason = match (&risk.kind, &risk.counterpart) {
         (RiskKind::SecondWriter(other), _) => format!("{other} writes to {data} now"),
+        (RiskKind::HiddenFrom(_), _) => {
+            format!("{}; apply the files of the version that should run", risk.describe())
+        }
         (RiskKind::EarlierImage { .. }, Some(other)) => {
             let reason = format!(
                 "{other} has taken over its data, and may have converted it; if the earlier image can read the \

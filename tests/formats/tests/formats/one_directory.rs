@@ -24,12 +24,15 @@ use wharf_cluster::{
     command::Command,
     directories::find_inner_path,
     model::{Availability, ServiceName, Task},
+    releases::RiskKind,
 };
 
 use cluster::{Cluster, FAILING_JOB, NODES, STACK, WORKING_JOB};
 use model::{Files, Model};
 
 const NAMES: [&str; 4] = ["app", "db", "web", "worker"];
+/// Name of a global service. Only examples have it.
+const GLOBAL: &str = "proxy";
 const SOURCES: [&str; 3] = ["./a", "./a/in", "./b"];
 /// Files in each source. The project always has the first, adds and removes the second, and never has the
 /// third.
@@ -94,7 +97,11 @@ struct Trial {
 }
 
 fn count_replicas(service: &str) -> usize {
-    if service == "web" { 2 } else { 1 }
+    match service {
+        "web" => 2,
+        GLOBAL => NODES,
+        _ => 1,
+    }
 }
 
 fn list_paths() -> impl Iterator<Item = String> {
@@ -147,7 +154,12 @@ impl Trial {
         let lines = self.services.iter().map(|(name, mounts)| {
             let mounts = mounts.iter().map(|(source, end)| format!("'{source}:{}{end}'", &source[1..]));
             let mounts = Vec::from_iter(mounts).join(", ");
-            let deploy = format!("{{replicas: {}, update_config: {{monitor: 1s}}}}", count_replicas(name));
+            let mode = if *name == GLOBAL {
+                "mode: global".to_owned()
+            } else {
+                format!("replicas: {}", count_replicas(name))
+            };
+            let deploy = format!("{{{mode}, update_config: {{monitor: 1s}}}}");
             format!(
                 "  {name}: {{image: app, network_mode: none, {wait}deploy: {deploy}, volumes: [{mounts}]}}\n"
             )
@@ -436,6 +448,20 @@ fn an_undo_that_makes_a_path_writable_again_shows_its_files_to_the_readers() {
         let seen = cluster.read(&cluster.list_tasks("web")[0], &path).content;
         assert_eq!(seen.as_deref(), Some("new"), "{written}, {first_read}\n{}", cluster.describe());
     }
+}
+
+#[test]
+fn a_return_that_hides_written_files_from_a_global_service_is_a_risk() {
+    let writing = declare(&[("app", "./a", ""), (GLOBAL, "./b", ":ro")]);
+    let unused = declare(&[("app", "./b", ":ro"), (GLOBAL, "./b", ":ro")]);
+    let reading = declare(&[("app", "./b", ":ro"), (GLOBAL, "./a", ":ro")]);
+    let mut trial = run_example(writing, vec![Step::Declare(unused)]);
+    assert_eq!(trial.cluster.find_undo_risk("app"), None);
+    trial.take_step(Step::Declare(reading));
+    assert_eq!(
+        trial.cluster.find_undo_risk("app"),
+        Some(RiskKind::HiddenFrom(ServiceName::new(STACK, GLOBAL)))
+    );
 }
 
 #[test]

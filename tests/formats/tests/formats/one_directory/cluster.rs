@@ -19,7 +19,7 @@ use wharf_cluster::{
         NodeState, Platform, Service, ServiceName, StackSpec, Task, TaskState,
     },
     orchestrator::{Limits, ReconcileQueue, reconcile},
-    releases::create_undo,
+    releases::{RiskKind, create_undo, find_undo_risk, plan_service_undo},
     scheduler::schedule,
     state::{Reply, State},
 };
@@ -115,6 +115,11 @@ impl Cluster {
     pub fn undo(&mut self, name: &str) {
         self.execute(create_undo(&self.state, &ServiceName::new(STACK, name), /* to */ None).unwrap());
         self.settle();
+    }
+
+    pub fn find_undo_risk(&self, name: &str) -> Option<RiskKind> {
+        let rollback = plan_service_undo(&self.state, &ServiceName::new(STACK, name), /* to */ None).unwrap();
+        find_undo_risk(&self.state, &rollback).map(|risk| risk.kind)
     }
 
     pub fn set_availability(&mut self, index: usize, availability: Availability) {
