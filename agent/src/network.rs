@@ -190,8 +190,9 @@ pub trait Network: Send + Sync + 'static {
         None
     }
 
-    /// Ends the grace period of taken ports, because the processes that had them will not return.
-    fn release_taken_ports(&self, _ports: &BTreeSet<ports::NodePort>) {}
+    /// Takes over ports that Docker has published. Their grace period as taken ports ends, and the firewall
+    /// does not close them.
+    fn adopt_ports(&self, _ports: &BTreeSet<ports::NodePort>) {}
 
     /// Returns the addresses that nodes have in this node's networks.
     fn node_addresses(&self) -> BTreeSet<Ipv4Addr> {

@@ -31,7 +31,7 @@ mod volumes;
 
 pub use crate::limits::{check_count, check_name, check_text};
 pub use access::{convert_access_record, parse_access_kind, parse_grants};
-pub use allowed_sources::{encode_allowed_sources, parse_allowed_sources};
+pub use allowed_sources::{encode_allowed_sources, parse_allowed_sources, parse_effective_sources};
 pub use backups::{check_snapshot_name, convert_cluster_repository, parse_copy_mode};
 pub use container::{convert_extra_hosts, convert_port, parse_mac_address};
 pub use container_state::{check_container_name, check_container_request};

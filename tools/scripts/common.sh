@@ -114,6 +114,20 @@ install_dockerd() {
     touch "$dockerd/complete"
 }
 
+firewalls=$root_dir/target/firewalls
+
+# Unpacks ufw and firewalld. Installing firewalld would start it, and close the ports of this machine.
+install_firewalls() {
+    install_packages iptables dbus-daemon python3-dbus python3-gi python3-nftables gir1.2-glib-2.0
+    [ ! -e "$firewalls/complete" ] || return 0
+    print_step "Unpacking ufw and firewalld in $firewalls"
+    rm -rf "$firewalls"
+    unpack_packages bookworm "$firewalls" download ufw firewalld python3-firewall || exit
+    # The tests lay only /usr and /etc over those of this machine, where /lib is a link.
+    cp -a "$firewalls/lib/ufw" "$firewalls/usr/lib" || exit
+    touch "$firewalls/complete"
+}
+
 old_dockerd=$root_dir/target/old-dockerd
 
 # Unpacks dockerd 20.10 of Debian 12, for the tests of `wharf adopt`.

@@ -195,7 +195,7 @@ impl Adoptions {
         // The sites are down, so no volume waits for another.
         let mut deliveries = Vec::new();
         for record in &records {
-            self.worker.release_taken_ports(&containers::list_ports(record)?);
+            self.worker.adopt_ports(&containers::list_ports(record)?);
             for volume in &record.volumes {
                 deliveries.push(self.deliver_volume(&record.name, volume.clone(), replies));
             }

@@ -12,11 +12,13 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::sleep;
 use wharf_cluster::ids::NodeId;
+use wharf_cluster::model::FIREWALL_TOPIC;
 use wharf_image::Platform;
 use wharf_proto::v1::{self, NodeDescription};
 use wharf_runtime::host::HostFacts;
 
 use crate::controllers::csi_plugins::update_csi_plugins;
+use crate::controllers::limitations::set_limitation;
 use crate::controllers::trouble::update_trouble;
 use crate::host::cdi;
 use crate::network::cni::PluginLists;
@@ -37,6 +39,8 @@ const PLUGIN_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_ADDRESSES: usize = 32;
 /// Maximum number of ports of other programs that are reported.
 const MAX_TAKEN_PORTS: usize = 100;
+/// Maximum number of ranges of ports that are reported as closed by the firewall.
+const MAX_CLOSED_RANGES: usize = 512;
 /// Maximum number of nodes that are reported as out of reach.
 const MAX_UNREACHED_NODES: usize = 20;
 
@@ -101,6 +105,7 @@ pub(crate) fn spawn_updates(
     set_field(description, |description| &mut description.host_network_only, router.is_none());
     if let Some(router) = router {
         tokio::spawn(update_wireguard_key(router.clone(), description.clone()));
+        tokio::spawn(update_firewall(router.clone(), description.clone()));
         tokio::spawn(update_unreached_nodes(router.clone(), description.clone()));
         tokio::spawn(update_working_tunnels(router.clone(), description.clone()));
         tokio::spawn(update_addresses(router.clone(), floating_address.watch(), description.clone()));
@@ -160,6 +165,31 @@ async fn update_taken_ports(worker: Arc<Worker>, description: watch::Sender<Node
         let ports = taken.borrow_and_update().iter().take(MAX_TAKEN_PORTS).map(format).collect();
         set_field(&description, |description| &mut description.taken_ports, ports);
         if taken.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Reports the ports that the machine's firewall does not admit, and those of them that are open.
+async fn update_firewall(router: Arc<Router>, description: watch::Sender<NodeDescription>) {
+    let mut reports = router.watch_firewall();
+    loop {
+        let report = reports.borrow_and_update().clone();
+        let closed = report.closed.iter().take(MAX_CLOSED_RANGES).map(Into::into).collect();
+        set_field(&description, |description| &mut description.closed_ports, closed);
+        let format = |(protocol, port): &NodePort| format!("{port}/{}", protocol_name(*protocol));
+        let ports = Vec::from_iter(report.undecided.iter().take(MAX_TAKEN_PORTS).map(format)).join(", ");
+        let text = match report.failure {
+            Some(cause) => Some(format!("changes of its firewall do not reach published ports: {cause}")),
+            None if ports.is_empty() => None,
+            None => Some(format!(
+                "its firewall does not admit these published ports, which stay open until you decide: {ports}. \
+                 Allow each in the firewall, or stop publishing it. For a port that no rule denies, you can \
+                 instead name its clients with x-wharf-allow or the label wharf.allow"
+            )),
+        };
+        set_limitation(&description, FIREWALL_TOPIC, text.as_deref());
+        if reports.changed().await.is_err() {
             return;
         }
     }

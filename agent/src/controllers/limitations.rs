@@ -95,7 +95,7 @@ fn report_routes(table: &RouteTable, description: &watch::Sender<NodeDescription
 }
 
 /// Sets the limitation with the key `topic`, or removes it if `text` is `None`.
-fn set_limitation(description: &watch::Sender<NodeDescription>, topic: &str, text: Option<&str>) {
+pub(super) fn set_limitation(description: &watch::Sender<NodeDescription>, topic: &str, text: Option<&str>) {
     description.send_if_modified(|description| {
         if description.limitations.get(topic).map(String::as_str) == text {
             return false;

@@ -6,7 +6,9 @@
 //! * The agent does not change firewalld or nftables tables that an administrator wrote. It only evaluates
 //!   their rules against typical packets, called probes ([`ruleset`]). If they block containers, the node
 //!   reports this as its *trouble*, which keeps it from taking new tasks.
+//! * The rules of ufw and firewalld for incoming packets also apply to published ports ([`incoming`]).
 
+pub(super) mod incoming;
 mod iptables;
 mod jumps;
 mod legacy;
@@ -72,7 +74,7 @@ impl Check {
 
 /// Values that change with everything that a check depends on. Reading them starts no process.
 #[derive(Debug, PartialEq, Eq)]
-struct Version {
+pub(super) struct Version {
     /// Number of nftables transactions of other programs.
     nftables: u32,
     /// Hashes of the tables of iptables' legacy backend.
@@ -142,7 +144,7 @@ impl Firewalls {
     }
 
     /// Returns the current version of all rules, or `None` if the kernel does not report a part of it.
-    fn read_version(&self, ipv6: bool) -> Option<Version> {
+    pub(super) fn read_version(&self, ipv6: bool) -> Option<Version> {
         let mut legacy = Vec::new();
         for is_ipv6_table in [false, true] {
             if legacy::has_filter_table(is_ipv6_table) {
@@ -371,8 +373,12 @@ async fn read_ruleset(command: &str) -> Result<Ruleset> {
 
 async fn run_listing(command: &str) -> Result<String> {
     // `--terse` leaves out the elements of named sets, which lists of banned addresses make very large.
+    run_listing_with(&["--terse"], command).await
+}
+
+async fn run_listing_with(options: &[&str], command: &str) -> Result<String> {
     let mut nft = Command::new("nft");
-    nft.arg("--terse").args(command.split(' '));
+    nft.args(options).args(command.split(' '));
     let output = run_with_input(&mut nft, "").await.context("cannot run nft")?;
     ensure!(output.status.success(), "nft {command}: {}", String::from_utf8_lossy(&output.stderr).trim());
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())

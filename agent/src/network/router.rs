@@ -51,6 +51,7 @@ use super::dns_supervisor::{self, Supervisor};
 use super::encryption::{self, Encryption, EncryptionOptions};
 use super::filter::{Nftables, PacketFilter};
 use super::firewalls::Firewalls;
+use super::firewalls::incoming::IncomingRules;
 use super::mtu::DEFAULT_MTU;
 use super::netlink::{Netlink, derive_mac_address};
 use super::netns::{NetworkNamespaces, is_network_namespace};
@@ -91,6 +92,8 @@ pub struct RouterOptions {
     /// File that remembers the *taken ports*, also across a restart of the machine. These are ports that
     /// every node should publish, but on which another process of this node listens.
     pub taken_ports_file: Option<PathBuf>,
+    /// File that remembers for which published ports the machine's firewall holds.
+    pub firewall_file: Option<PathBuf>,
     /// File that keeps the networks of a node without peers across a restart of the machine.
     pub lasting_view_file: Option<PathBuf>,
     /// Ports of the node that its containers must not reach.
@@ -134,6 +137,7 @@ pub struct Router {
     /// Packet filters of other programs. They may drop the packets of containers, so the agent adds rules
     /// that accept these packets.
     firewalls: Firewalls,
+    incoming_rules: IncomingRules,
     cni: CniRunner,
     conntrack: Arc<ConntrackCleaner>,
     state: Mutex<State>,
@@ -222,7 +226,9 @@ impl Router {
                 None
             }
         };
+        let published = firewalls::list_published_ports(&state);
         let router = Router {
+            incoming_rules: IncomingRules::new(bridge.clone(), options.firewall_file, &published),
             packet_filter: PacketFilter::open(bridge.clone(), nftables.clone(), filter_inputs).await?,
             dns_data: watch::Sender::new(Arc::new(state.dns_data())),
             dns_server: OnceLock::new(),
@@ -257,6 +263,7 @@ impl Router {
         router.restore_networks().await?;
         router.remove_leftovers().await?;
         router.update_firewalls().await;
+        router.update_incoming_rules().await;
         Ok(router)
     }
 
@@ -322,7 +329,8 @@ impl Router {
         // Removes the separate table with which a damaged node makes other nodes avoid it
         // (`router/damage.rs`).
         self.set_fence(false).await?;
-        self.firewalls.remove().await.map_err(|error| NetworkError::Other(format_error(&error)))?;
+        let removed = self.firewalls.remove().await.and(self.incoming_rules.remove().await);
+        removed.map_err(|error| NetworkError::Other(format_error(&error)))?;
         self.netlink.delete_link(&self.bridge.name).await?;
         Ok(())
     }
@@ -475,8 +483,9 @@ impl Network for Router {
         Some(self.taken_ports.subscribe())
     }
 
-    fn release_taken_ports(&self, ports: &BTreeSet<NodePort>) {
+    fn adopt_ports(&self, ports: &BTreeSet<NodePort>) {
         self.state.lock().release_taken_ports(ports);
+        self.incoming_rules.inherit(ports);
     }
 
     fn node_addresses(&self) -> BTreeSet<Ipv4Addr> {

@@ -276,6 +276,7 @@ pub(crate) fn build_router_options(
         mtu: settings.mtu.or(namespaces.and_then(|namespaces| namespaces.mtu)),
         is_rootless: namespaces.is_some(),
         taken_ports_file: Some(settings.data_dir.join("taken-ports.json")),
+        firewall_file: Some(settings.data_dir.join("firewall.json")),
         lasting_view_file: Some(settings.data_dir.join("lasting-networks.json")),
         guarded_ports: settings.guarded_ports.clone(),
         cni: CniOptions {

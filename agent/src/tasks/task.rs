@@ -252,7 +252,7 @@ impl TryFrom<v1::AssignedTask> for TaskAssignment {
             let owner = owner.parse::<TaskId>()?;
             Ok((service, owner))
         });
-        let allowed_sources = convert::parse_allowed_sources(&message.allowed_sources)?;
+        let allowed_sources = convert::parse_effective_sources(&message.allowed_sources)?;
         let mut container = message.container.unwrap_or_default();
         // Ports that only some addresses may reach are sent separately, so that an older agent, which cannot
         // enforce that, does not publish them.

@@ -268,8 +268,7 @@ fn a_change_that_could_not_be_saved_is_saved_by_the_next_attempt() {
         let dir = tempfile::tempdir().unwrap();
         let router = open(dir.path()).await;
         let task = TaskId(1);
-        let rule =
-            SourceRule { targets: SourceRule::ALL_PORTS, sources: ["10.0.0.0/8".parse().unwrap()].into() };
+        let rule = SourceRule::new(SourceRule::ALL_PORTS, ["10.0.0.0/8".parse().unwrap()].into());
         let limits = AllowedSources::new(vec![rule]).unwrap();
         let options = AttachOptions { allowed_sources: Some(&limits), ..AttachOptions::default() };
         router.attach(task, options).await.unwrap();

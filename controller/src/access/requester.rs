@@ -12,6 +12,7 @@ use wharf_cluster::{
         Rights, SocketUpdate, assign_socket_account, check_authorship, hide_foreign_names, record_author,
     },
     command::Command,
+    exposure::check_firewalls,
     handlers::{check_command, check_quotas},
     ids::Timestamp,
     model::{NetworkSpec, ServiceName, ServiceSpec},
@@ -37,13 +38,16 @@ impl Requester<'_> {
     /// Checks a command without proposing it.
     ///
     /// # Errors
-    /// If a role, a permit or a quota does not allow the command, or it takes a port from the proxies.
+    /// If a role, a permit or a quota does not allow the command, if it takes a port from the proxies, or if
+    /// it opens a port that a firewall does not admit.
     pub fn check(&self, state: &State, command: &Command) -> Result<(), Status> {
         check_command(state, self.rights, command)
             .and_then(|()| check_authorship(state, self.rights, command))
             .and_then(|()| check_quotas(state, command))
             .map_err(refuse)?;
-        check_taken_ports(state, self.rights, command).map_err(|error| WriteError::Rejected(error).into())
+        check_taken_ports(state, self.rights, command)
+            .and_then(|()| check_firewalls(state, command))
+            .map_err(|error| WriteError::Rejected(error).into())
     }
 
     /// Returns an error of the state machine as this client may read it.

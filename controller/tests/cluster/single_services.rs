@@ -58,8 +58,12 @@ async fn a_client_that_does_not_know_allowed_sources_keeps_them() {
     let mut client = cluster.client(0).await;
     let stack = create_web_stack(1);
     let unlimited = stack.services["web"].clone();
-    let rules =
-        vec![v1::SourceRule { first_target: 80, last_target: 80, sources: vec!["10.0.0.0/8".to_owned()] }];
+    let rules = vec![v1::SourceRule {
+        first_target: 80,
+        last_target: 80,
+        sources: vec!["10.0.0.0/8".to_owned()],
+        is_implied: false,
+    }];
     let limited = v1::ServiceSpec { allowed_sources: rules.clone(), ..unlimited.clone() };
     let created = wait_for("a new service", || async {
         apply(&mut client.clone(), "shop/web", limited.clone(), 0).await.ok()

@@ -1,35 +1,42 @@
-//! Tells users which published ports are open, and to whom.
+//! Decides who may connect to the published ports of a service that names no clients, and tells users which
+//! ports are open to whom.
+
+mod databases;
+mod firewalls;
+
+pub use databases::PUBLISHER_LABEL;
+pub use firewalls::check_firewalls;
 
 use crate::model::{
-    ALLOW_LABEL, AddressRange, AllowedSources, Port, PortMode, PortRange, Protocol, ServiceName, ServiceSpec,
-    Subnet, ipv6_of, keywords::Keyword,
+    ALLOW_LABEL, AddressRange, AllowedSources, Port, PortMode, PortRange, Protocol, ServiceSpec, Subnet,
+    ipv6_of, keywords::Keyword,
 };
-use std::{fmt, net::IpAddr};
+use std::{collections::BTreeSet, fmt, net::IpAddr};
 
 /// Default TCP ports of databases and caches. Many of them accept clients without a password. The state
-/// machine plans restore points with this list, so a change needs a feature level.
-const DATABASES: [(u16, &str); 16] = [
-    (1433, "SQL Server"),
-    (1521, "Oracle Database"),
-    (2379, "etcd"),
-    (3306, "MySQL"),
-    (5432, "PostgreSQL"),
-    (5984, "CouchDB"),
-    (6379, "Redis"),
-    (6432, "PgBouncer"),
-    (7687, "Neo4j"),
-    (8086, "InfluxDB"),
-    (9042, "Cassandra"),
-    (9200, "Elasticsearch"),
-    (11211, "Memcached"),
-    (26257, "CockroachDB"),
-    (27017, "MongoDB"),
-    (28015, "RethinkDB"),
+/// machine uses this list, so a change needs a feature level.
+const DATABASES: [u16; 16] = [
+    1433,  // SQL Server
+    1521,  // Oracle Database
+    2379,  // etcd
+    3306,  // MySQL
+    5432,  // PostgreSQL
+    5984,  // CouchDB
+    6379,  // Redis
+    6432,  // PgBouncer
+    7687,  // Neo4j
+    8086,  // InfluxDB
+    9042,  // Cassandra
+    9200,  // Elasticsearch
+    11211, // Memcached
+    26257, // CockroachDB
+    27017, // MongoDB
+    28015, // RethinkDB
 ];
 
 /// Returns whether a port of a container is the usual one of a database or cache.
 pub(crate) fn is_database_port(port: u16) -> bool {
-    DATABASES.iter().any(|(usual, _)| *usual == port)
+    DATABASES.contains(&port)
 }
 
 /// Published port, or consecutive ports with the same settings.
@@ -45,10 +52,12 @@ pub struct Exposure {
     address: Option<IpAddr>,
     /// Addresses that may connect; `None` for all.
     limit: Option<Vec<AddressRange>>,
+    /// True if it has no limit, but only the cluster's machines may connect, because it leads to a database.
+    is_private: bool,
 }
 
 impl Exposure {
-    fn new(port: &Port, allowed: &AllowedSources) -> Self {
+    fn new(port: &Port, allowed: &AllowedSources, open_databases: &BTreeSet<u16>) -> Self {
         let address = port.host_ip.as_deref().and_then(|address| address.parse::<IpAddr>().ok());
         Exposure {
             targets: port.target.into(),
@@ -57,6 +66,9 @@ impl Exposure {
             mode: port.mode,
             address: address.filter(|address| port.mode == PortMode::Host && !address.is_unspecified()),
             limit: allowed.find_limit(port.target),
+            is_private: allowed.is_empty()
+                && port.exposes_database()
+                && !open_databases.contains(&port.target),
         }
     }
 
@@ -64,7 +76,7 @@ impl Exposure {
         self.address.is_some_and(|address| address.is_loopback())
     }
 
-    /// Returns whether all IPv4 or all IPv6 addresses may connect.
+    /// Returns whether the service admits all IPv4 or all IPv6 addresses, or names no clients.
     fn is_public(&self) -> bool {
         // A range with the prefix length 0, such as `0.0.0.0/0`, contains all addresses of its family.
         let has_all = |ranges: &Vec<AddressRange>| ranges.iter().any(|range| range.prefix_length() == 0);
@@ -102,20 +114,6 @@ impl Exposure {
             None => format!("a free port (to {targets}/{protocol})"),
         }
     }
-
-    /// Returns a warning with its remedies, if everybody can connect to the usual port of a database.
-    #[must_use]
-    pub fn format_warning(&self, service: &ServiceName) -> Option<String> {
-        let database = DATABASES.iter().find(|(port, _)| self.targets.numbers().contains(port));
-        let (port, database) = database?;
-        if !self.is_public() || self.protocol != Protocol::Tcp {
-            return None;
-        }
-        Some(format!(
-            "{self}, whatever ufw denies, and {port} is the usual port of {database}. Other services need no published port: remove \
-             it from ports, and connect with wharf port-forward {service} {port}. Or name the clients: x-wharf-allow: [ADDRESS]"
-        ))
-    }
 }
 
 impl fmt::Display for Exposure {
@@ -127,6 +125,10 @@ impl fmt::Display for Exposure {
         let nodes = if self.mode == PortMode::Ingress { "every node" } else { "each task's node" };
         write!(f, " of {nodes} is open to ")?;
         match &self.limit {
+            None if self.is_private => write!(
+                f,
+                "the cluster's machines only; name other clients with x-wharf-allow or the label {ALLOW_LABEL}"
+            ),
             None if !self.is_local() => f.write_str("everybody"),
             Some(ranges) if !ranges.is_empty() && !self.is_local() => {
                 let ranges = Vec::from_iter(ranges.iter().map(AddressRange::to_string)).join(", ");
@@ -143,7 +145,8 @@ pub fn describe_together(ports: &[Exposure]) -> Vec<String> {
     let mut groups: Vec<(&Exposure, Vec<String>)> = Vec::new();
     for port in ports {
         let group = groups.iter_mut().find(|(first, _)| {
-            first.mode == port.mode && first.address == port.address && first.limit == port.limit
+            (first.mode, first.address, &first.limit, first.is_private)
+                == (port.mode, port.address, &port.limit, port.is_private)
         });
         match group {
             Some((_, others)) => others.push(port.format_ports()),
@@ -167,18 +170,29 @@ fn merge_consecutive(ports: impl Iterator<Item = Exposure>) -> Vec<Exposure> {
     merged
 }
 
-/// Returns the published ports of a service.
+/// Returns the published ports of a service. `open_databases` are its inherited ports.
 #[must_use]
-pub fn list_exposures(ports: &[Port], allowed: &AllowedSources) -> Vec<Exposure> {
-    merge_consecutive(ports.iter().map(|port| Exposure::new(port, allowed)))
+pub fn list_exposures(
+    ports: &[Port],
+    allowed: &AllowedSources,
+    open_databases: &BTreeSet<u16>,
+) -> Vec<Exposure> {
+    merge_consecutive(ports.iter().map(|port| Exposure::new(port, allowed, open_databases)))
 }
 
-/// Returns the ports that a change opens to everybody. `before` is `None` for a new service.
+/// Returns the ports that a change opens without a limit of its own. `before` is `None` for a new service.
 #[must_use]
-pub fn list_opened_ports(before: Option<&ServiceSpec>, after: &ServiceSpec) -> Vec<Exposure> {
+pub fn list_opened_ports(
+    before: Option<&ServiceSpec>,
+    after: &ServiceSpec,
+    open_databases: &BTreeSet<u16>,
+) -> Vec<Exposure> {
     let list_public = |spec: &ServiceSpec| -> Vec<Exposure> {
         let ports = spec.template.container.ports.iter();
-        ports.map(|port| Exposure::new(port, &spec.allowed_sources)).filter(Exposure::is_public).collect()
+        ports
+            .map(|port| Exposure::new(port, &spec.allowed_sources, open_databases))
+            .filter(Exposure::is_public)
+            .collect()
     };
     let known = before.map(list_public).unwrap_or_default();
     let is_new = |new: &Exposure| {
@@ -187,6 +201,7 @@ pub fn list_opened_ports(before: Option<&ServiceSpec>, after: &ServiceSpec) -> V
         !known.iter().any(|old| {
             (old.targets, old.protocol, old.mode, old.address)
                 == (new.targets, new.protocol, new.mode, new.address)
+                && old.is_private == new.is_private
                 && (new.published.is_none() || new.published == old.published)
         })
     };
@@ -209,19 +224,4 @@ pub fn warn_of_allowed_containers(spec: &ServiceSpec, pool: Subnet) -> Option<St
         "the allowed range {range} overlaps the addresses of containers ({pool}), so containers of other stacks \
          can connect to its ports: name a narrower range"
     ))
-}
-
-/// Returns a note with the label to use, if only the key `x-wharf-allow` limits the ports of a service.
-#[must_use]
-pub fn suggest_allow_label(spec: &ServiceSpec) -> Option<String> {
-    let container = &spec.template.container;
-    let has_label = [&spec.labels, &container.labels].iter().any(|labels| labels.contains_key(ALLOW_LABEL));
-    let has_limit = container.ports.iter().any(|port| spec.allowed_sources.find_limit(port.target).is_some());
-    (has_limit && !has_label).then(|| {
-        format!(
-            "docker compose and docker stack deploy do not send x-wharf-allow, and would publish its ports without a \
-             limit. All clients send labels: {{{ALLOW_LABEL}: \"{}\"}}",
-            spec.allowed_sources.format_label()
-        )
-    })
 }

@@ -159,8 +159,8 @@ pub use network::{
     NetworkUse, parse_mtu,
 };
 pub use node::{
-    Availability, CgroupMode, Node, NodeDescription, NodeState, NodeStatus, Platform, RefusedCopy,
-    RemovedNode, SSH_LABEL, TroubleCause,
+    Availability, CgroupMode, ClosedPorts, FIREWALL_TOPIC, Node, NodeDescription, NodeState, NodeStatus,
+    Platform, RefusedCopy, RemovedNode, SSH_LABEL, TroubleCause,
 };
 pub use notice::{NoticeId, NoticeKind};
 pub use notify::{

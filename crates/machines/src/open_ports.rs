@@ -1,14 +1,17 @@
-//! Lists for `wharf doctor` which published ports are open, and to whom.
+//! Lists for `wharf doctor` and `wharf upgrade` which published ports are open, and to whom.
 
 use crate::{
     client::{Client, list_request},
     failure::{Failure, Result},
 };
-use wharf_cluster::{exposure::list_exposures, model::ServiceName};
+use wharf_cluster::{
+    exposure::list_exposures,
+    model::{FIREWALL_TOPIC, ServiceName},
+};
 use wharf_proto::{
     Invalid,
     convert::{convert_port, parse_allowed_sources},
-    v1::{Kind, Service},
+    v1::{Kind, Node, Service},
 };
 use wharf_units::text::clean_output_line;
 
@@ -42,12 +45,30 @@ fn describe_service(service: &Service) -> std::result::Result<Vec<String>, Inval
     }
     let ports =
         container.ports.iter().cloned().map(convert_port).collect::<std::result::Result<Vec<_>, _>>()?;
-    // An exposure is a published port with the addresses that may connect. It has a warning if it opens the
-    // usual port of a database to everybody.
-    let exposures = list_exposures(&ports, &parse_allowed_sources(&spec.allowed_sources)?);
-    let lines = exposures.iter().map(|exposure| match exposure.format_warning(&name) {
-        Some(warning) => format!("warning: {name}: {warning}"),
-        None => format!("open: {name}: {exposure}"),
+    let open_databases =
+        service.open_database_ports.iter().filter_map(|port| u16::try_from(*port).ok()).collect();
+    let exposures = list_exposures(&ports, &parse_allowed_sources(&spec.allowed_sources)?, &open_databases);
+    Ok(exposures.iter().map(|exposure| format!("open: {name}: {exposure}")).collect())
+}
+
+/// Returns a line for each service and each node with ports that stay open only because they were open before.
+///
+/// # Errors
+/// If a request fails.
+pub(super) async fn describe_inherited_ports(client: &Client) -> Result<Vec<String>> {
+    let services: Vec<Service> = client.list(&list_request(Kind::Service)).await?;
+    let nodes: Vec<Node> = client.list(&list_request(Kind::Node)).await?;
+    let of_services = services.iter().filter(|service| !service.removing).flat_map(|service| {
+        service.open_database_ports.iter().map(move |port| {
+            format!(
+                "service {}: its database port {port} is open to everybody. Name its clients with x-wharf-allow or \
+                 the label wharf.allow, or stop publishing it",
+                service.name
+            )
+        })
     });
-    Ok(lines.collect())
+    let of_nodes = nodes.iter().filter_map(|node| {
+        Some(format!("node {}: {}", node.name, node.description.as_ref()?.limitations.get(FIREWALL_TOPIC)?))
+    });
+    Ok(of_services.chain(of_nodes).map(|line| clean_output_line(&line)).collect())
 }

@@ -94,10 +94,23 @@ pub async fn upgrade(client: &Client, args: &Upgrade, cluster: &dyn ClusterSteps
              previous packages in --from"
         ));
     }
+    confirm_open_ports(client, args.yes).await?;
     finish(client, finishing).await.map_err(|failure| {
         advise(failure, "The last step of the upgrade has stopped. To continue, run it again")
     })?;
     print_line(&format!("the machines run version {version}"))
+}
+
+/// Asks before the last step if ports are open that a new service could not open. The upgrade closes none.
+async fn confirm_open_ports(client: &Client, yes: bool) -> Result<()> {
+    let lines = crate::open_ports::describe_inherited_ports(client).await?;
+    if lines.is_empty() {
+        return Ok(());
+    }
+    lines.iter().try_for_each(|line| print_line(line))?;
+    let question = "These ports stay open, and are problems until you decide about them. Finish the upgrade?";
+    let confirmed = confirm(question, yes).await;
+    confirmed.map_err(|failure| advise(failure, "The upgrade is not finished. To continue, run it again"))
 }
 
 /// Locks the cluster, and returns the lock and the steps in the order in which they have to run.

@@ -75,6 +75,7 @@ define_kinds! {
     UpdateStopped: "update-stopped", Service;
     UpdateRolledBack: "update-rolled-back", Service;
     SecretOutdated: "secret-outdated", Service;
+    DatabaseOpen: "database-open", Service;
     JobFailed: "job-failed", Service;
     JobOverdue: "job-overdue", Service;
     ContainerFailing: "container-failing", Service;

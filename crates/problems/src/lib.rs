@@ -11,6 +11,7 @@
 //! * `health_checks`: tasks that go on although they were never healthy
 //! * `memory`: tasks that go on although the kernel kills their processes
 //! * `replaced_files`: services that still have the earlier content of a secret or config
+//! * `open_databases`: databases that an upgrade or an adoption has left open to everybody
 //! * `splits`: services of a stack that run apart, although they belong together
 //! * `standbys`: copies of volumes that are too old, and failovers; `volume_copies`: the choice of a copy
 //! * `backup_warnings`: what a good backup lacks
@@ -45,6 +46,7 @@ mod machines;
 mod memory;
 mod missing_data;
 mod notices;
+mod open_databases;
 mod past;
 mod plain_traffic;
 mod points;
@@ -94,6 +96,7 @@ pub use machines::{
 };
 pub use missing_data::find_missing_data_problem;
 pub use notices::list_notices;
+pub use open_databases::find_open_database_problem;
 pub use past::{MAX_PAST_PROBLEMS, PastProblems};
 pub use plain_traffic::find_plain_traffic;
 pub use points::{explain_point, find_long_migration, find_return_problem, is_excused_by_point};

@@ -4,7 +4,20 @@ use super::keywords::parse_keyword;
 use super::{Invalid, check_labels, device};
 use crate::{limits, v1};
 use wharf_cluster::keywords::Keyword;
-use wharf_cluster::model::{NodeDescription, Platform};
+use wharf_cluster::model::{ClosedPorts, NodeDescription, Platform, PortRange, Protocol};
+
+impl From<&ClosedPorts> for v1::ClosedPorts {
+    fn from(closed: &ClosedPorts) -> Self {
+        let ports = v1::PortRange { first: closed.ports.first.into(), last: closed.ports.last.into() };
+        v1::ClosedPorts { ports: Some(ports), is_udp: closed.protocol == Protocol::Udp }
+    }
+}
+
+fn read_closed_ports(message: &v1::ClosedPorts) -> Option<ClosedPorts> {
+    let range = message.ports.as_ref()?;
+    let ports = PortRange { first: range.first.try_into().ok()?, last: range.last.try_into().ok()? };
+    Some(ClosedPorts { protocol: if message.is_udp { Protocol::Udp } else { Protocol::Tcp }, ports })
+}
 
 impl TryFrom<v1::NodeDescription> for NodeDescription {
     type Error = Invalid;
@@ -38,6 +51,7 @@ impl TryFrom<v1::NodeDescription> for NodeDescription {
         limits::check_texts("limitations", message.limitations.values())?;
         limits::check_texts("missing_programs", message.missing_programs.iter())?;
         limits::check_texts("working_tunnels", message.working_tunnels.iter())?;
+        limits::check_count("closed_ports", message.closed_ports.len())?;
         check_labels(&message.labels)?;
         limits::check_texts("volume_plugins", message.volume_plugins.keys())?;
         limits::check_count("csi_plugins", message.csi_plugins.len())?;
@@ -81,6 +95,7 @@ impl TryFrom<v1::NodeDescription> for NodeDescription {
             disk_stamp: message.disk_stamp,
             is_in_vpn: message.is_in_vpn,
             working_tunnels: message.working_tunnels.iter().filter_map(|id| id.parse().ok()).collect(),
+            closed_ports: message.closed_ports.iter().filter_map(read_closed_ports).collect(),
             csi_plugins: message.csi_plugins.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?,
             volume_plugins: plugins.collect::<Result<_, Invalid>>()?,
         })
@@ -125,6 +140,7 @@ impl From<&NodeDescription> for v1::NodeDescription {
             disk_stamp: node.disk_stamp,
             is_in_vpn: node.is_in_vpn,
             working_tunnels: node.working_tunnels.iter().map(ToString::to_string).collect(),
+            closed_ports: node.closed_ports.iter().map(Into::into).collect(),
             csi_plugins: node.csi_plugins.iter().map(Into::into).collect(),
             volume_plugins: node
                 .volume_plugins

@@ -101,14 +101,14 @@ pub(crate) fn probe_port(from: &Host, port: &str) -> JoinHandle<bool> {
     from.spawn(async move { matches!(timeout(TIMEOUT, connect).await, Ok(Ok(()))) })
 }
 
-fn list_open_ports<'a>(from: &Host, ports: &[&'a str]) -> Vec<&'a str> {
+pub(crate) fn list_open_ports<'a>(from: &Host, ports: &[&'a str]) -> Vec<&'a str> {
     let probes = Vec::from_iter(ports.iter().map(|port| (*port, probe_port(from, port))));
     probes.into_iter().filter_map(|(port, probe)| probe.join().expect("no panic").then_some(port)).collect()
 }
 
 /// Waits until one host reaches all ports, and then expects that the other host reaches none.
 #[track_caller]
-fn expect_only(allowed: &Host, refused: &Host, ports: &[&str]) {
+pub(crate) fn expect_only(allowed: &Host, refused: &Host, ports: &[&str]) {
     wait_until("all ports answer", 60, || list_open_ports(allowed, ports), |open| open == ports);
     assert_eq!(list_open_ports(refused, ports), [""; 0], "open to {}", refused.address);
 }
@@ -128,7 +128,6 @@ fn only_allowed_addresses_reach_a_limited_port() {
         "{plan}"
     );
     assert!(!plan.contains("on shop/db: port") && !plan.contains("on shop/near: port"), "{plan}");
-    assert!(plan.contains("shop/db, shop/near: docker compose and docker stack deploy do not"), "{plan}");
     let _echoes = ["shop/db", "shop/near"].map(|service| start_echo(&cluster, service));
     let list_tasks =
         |cluster: &Cluster| ["shop/db", "shop/near"].map(|name| cluster.running_tasks(name)[0].pid);
@@ -164,10 +163,14 @@ fn only_allowed_addresses_reach_a_limited_port() {
     let _ = cluster.leader();
 
     let plan = cluster.apply(&create_stack(""));
-    let warning = "Warning on shop/db: port 5432/tcp of every node is open to everybody";
-    assert!(plan.contains(warning) && plan.contains("wharf port-forward shop/db 5432"), "{plan}");
+    assert!(plan.contains("port 5432/tcp of every node is open to the cluster's machines only"), "{plan}");
     assert!(plan.contains("Warning on shop/near: it loses a limit"), "{plan}");
-    wait_until("all ports are open", 60, || list_open_ports(&office, &PORTS), |open| *open == PORTS);
+    wait_until(
+        "all but the database are open",
+        60,
+        || list_open_ports(&office, &PORTS),
+        |open| *open == PORTS[4..],
+    );
     check_doctor(&cluster);
     cluster.apply(&for_home);
     wait_until("all ports are closed", 60, || list_open_ports(&office, &PORTS), Vec::is_empty);
@@ -204,7 +207,7 @@ fn check_label(cluster: &Cluster, image: &str, home: &Host, office: &Host) {
 fn check_doctor(cluster: &Cluster) {
     let report = String::from_utf8_lossy(&cluster.run(&["doctor"]).stdout).into_owned();
     for line in [
-        "warning: shop/db: port 5432/tcp of every node is open to everybody",
+        "open: shop/db: port 5432/tcp of every node is open to the cluster's machines only",
         "open: shop/db: port 53-54/udp (to 7000-7001) of every node is open to everybody",
         "open: shop/near: port 9200/tcp (to 80) at 10.88.0.31 of each task's node is open to everybody",
         "open: shop/web: port 2222/tcp (to 22) of every node is open to everybody (::/0)",

@@ -53,6 +53,7 @@ mod encrypted_files;
 mod encrypted_traffic;
 mod failing_disks;
 mod feature_levels;
+mod firewalls;
 mod floating_address;
 mod forges;
 mod full_disk;

@@ -286,6 +286,8 @@ fn check_all_kinds_are_seen(observer: &Observer) {
         Kind::OutOfMemory,
         // The module `stores` causes it.
         Kind::SecretOutdated,
+        // It needs an upgrade or an adoption.
+        Kind::DatabaseOpen,
         // The module `nightly_backups` causes it.
         Kind::NotSaved,
         // It needs the stored data of an earlier version.

@@ -63,7 +63,7 @@ fn change_container(inputs: &mut Inputs, random: &mut fastrand::Rng) {
             sources.insert(range.parse().unwrap());
         }
     }
-    let rule = random.bool().then_some(SourceRule { targets: SourceRule::ALL_PORTS, sources });
+    let rule = random.bool().then_some(SourceRule::new(SourceRule::ALL_PORTS, sources));
     attached.allowed_sources = AllowedSources::new(Vec::from_iter(rule)).unwrap();
     inputs.attached.insert(id, attached);
 }

@@ -23,7 +23,7 @@ use crate::network::wireguard::WIREGUARD_DEVICE;
 /// Chain that shows that Docker runs. Docker may set the policy of `FORWARD` to `DROP` at any of its starts.
 pub(super) const DOCKER_CHAIN: &str = "DOCKER-USER";
 /// Start of the names of the chains of all agents on a machine.
-const CHAIN_PREFIX: &str = "WHARF-";
+pub(super) const CHAIN_PREFIX: &str = "WHARF-";
 /// Interface patterns of container links and of tunnels to other nodes.
 const CONTAINER_LINKS: &str = "wh+";
 const TUNNELS: &str = "vx+";
@@ -159,9 +159,9 @@ impl JumpPositions {
 #[derive(Debug)]
 pub(super) struct Listing<'a> {
     /// Rules of each chain.
-    chains: HashMap<&'a str, Vec<&'a str>>,
+    pub(super) chains: HashMap<&'a str, Vec<&'a str>>,
     /// Built-in chains with the policy `DROP`.
-    dropping: Vec<&'a str>,
+    pub(super) dropping: Vec<&'a str>,
 }
 
 impl<'a> Listing<'a> {
@@ -323,7 +323,7 @@ fn parse_rule(rule: &str) -> (Scope, &str) {
 
 /// Splits a rule at the spaces that are outside of quotes, so that `--comment "a b"` has two words. A quote
 /// after a backslash does not count.
-fn split_words(rule: &str) -> impl Iterator<Item = &str> {
+pub(super) fn split_words(rule: &str) -> impl Iterator<Item = &str> {
     let mut is_quoted = false;
     let mut is_escaped = false;
     rule.split(move |character: char| {

@@ -221,7 +221,7 @@ fn parse_verdict(statement: &Value) -> Option<Verdict<'_>> {
 }
 
 /// Returns the items of an array. `nft` prints an array of one item as that item.
-fn list_items(value: &Value) -> &[Value] {
+pub(super) fn list_items(value: &Value) -> &[Value] {
     match value {
         Value::Array(items) => items,
         Value::Null => &[],
@@ -310,7 +310,7 @@ impl Probe {
 
 /// Returns the kind and the name of a packet's property: `("meta", "iifname")` for
 /// `{"meta": {"key": "iifname"}}`. Returns `None` for other kinds than `meta`, `ct` and `payload`.
-fn parse_property(property: &Value) -> Option<(&'static str, &str)> {
+pub(super) fn parse_property(property: &Value) -> Option<(&'static str, &str)> {
     let kinds = [("meta", "key"), ("ct", "key"), ("payload", "field")];
     kinds.into_iter().find_map(|(kind, field)| Some((kind, property[kind][field].as_str()?)))
 }

@@ -87,6 +87,7 @@ impl Router {
             self.maintain_networks(),
             self.maintain_ports(),
             self.maintain_packet_filters(),
+            self.maintain_incoming_rules(),
             self.maintain_plugins(),
             self.maintain_lasting_view()
         );

@@ -4,7 +4,7 @@
 //! that overlap, and two owners can claim one port: a task that is being replaced may still have a port that
 //! now belongs to another service.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use wharf_cluster::model::{AddressRange, Protocol};
@@ -68,6 +68,22 @@ fn collect_limits(inputs: &Inputs) -> BTreeMap<LimitedPort, Vec<AddressRange>> {
     limits
 }
 
+/// Returns the ports that are open only to the cluster's machines. The connections of another node's
+/// containers have that node's address, but those of this node's containers have their own.
+fn list_private_ports(inputs: &Inputs) -> BTreeSet<NodePort> {
+    let mut ports = BTreeSet::new();
+    for service in inputs.view.services.values() {
+        let limited = service.limited_ports.iter();
+        let private = limited.filter(|(_, target)| service.allowed_sources.is_private(**target));
+        ports.extend(private.map(|((number, protocol), _)| (*protocol, *number)));
+    }
+    for attached in inputs.attached.values() {
+        let private = attached.ports.iter().filter(|port| attached.allowed_sources.is_private(port.target));
+        ports.extend(private.map(|port| (port.protocol, port.published)));
+    }
+    ports
+}
+
 /// Returns the elements for all limited ports of the node.
 pub(super) fn list_needs(inputs: &Inputs) -> Vec<Need> {
     let limits = Vec::from_iter(collect_limits(inputs));
@@ -80,6 +96,10 @@ pub(super) fn list_needs(inputs: &Inputs) -> Vec<Need> {
         let (first, sources) = &group[0];
         let (last, _) = &group[group.len() - 1];
         keys.extend(list_keys(*first, last.number, sources));
+    }
+    for (protocol, number) in list_private_ports(inputs) {
+        let fields = vec![Field::Protocol(protocol), Field::Port(number)];
+        keys.push(Key { set: "private_ports", ipv6: false, fields });
     }
     keys.into_iter().map(|key| Need::Element(key, Value::Member)).collect()
 }

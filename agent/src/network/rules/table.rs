@@ -80,6 +80,7 @@ pub(super) fn render_table(bridge: &BridgeConfig) -> String {
 /// * `node_addresses`: the node's own address in each network, by the network's subnet
 /// * `limited_ports`, `allowed_sources`: published ports that are limited to source addresses, and these
 ///   addresses; `limited_on` and `allowed_on` are for ports on a single address of the node
+/// * `private_ports`: limited ports that are open to the cluster's machines, and so to their containers
 fn render_sets() -> String {
     format!(
         "  set peers {{ type ipv4_addr; }}
@@ -114,6 +115,7 @@ fn render_sets() -> String {
   set {REACHED_SET}6 {{ type ipv6_addr . inet_proto; flags dynamic; }}
   set idle_ports {{ type inet_service; }}
   set limited_ports {{ type inet_proto . inet_service; }}
+  set private_ports {{ type inet_proto . inet_service; }}
   set limited_on {{ type ipv4_addr . inet_proto . inet_service; }}
   set allowed_sources {{ type inet_proto . inet_service . ipv4_addr; flags interval; }}
   set allowed_sources6 {{ type inet_proto . inet_service . ipv6_addr; flags interval; }}
@@ -227,6 +229,7 @@ fn render_isolation_chains(bridge: &BridgeConfig) -> String {
     iif \"lo\" return
     fib daddr type != local return
     iifgroup {group} ip daddr {{ {gateway}, {DOCKER_DNS_ADDRESS} }} th dport 53 return
+    iifgroup {group} meta l4proto . th dport @private_ports return
     # For `meta l4proto` in a set of ranges, nft 1.0.6 swaps the order of one byte, which new kernels refuse.
     # An IPv6 packet with an extension header matches no entry, and is dropped.
     ip daddr . ip protocol . th dport . ip saddr @allowed_on return

@@ -5,7 +5,7 @@ use wharf_cluster::ids::{NodeId, ServiceId, TaskId};
 use wharf_cluster::keywords::Keyword;
 use wharf_cluster::model::Protocol;
 use wharf_cluster::peer_paths::PeerPath;
-use wharf_proto::{convert::parse_allowed_sources, v1};
+use wharf_proto::{convert::parse_effective_sources, v1};
 use wharf_routes::control::CanaryShare;
 
 use super::{CniNetwork, NodeNetwork, PeerNode, Service, ServiceNetwork, TaskEndpoint};
@@ -110,7 +110,7 @@ pub(super) fn read_service(message: v1::ServiceEndpoint) -> Option<(ServiceId, S
         route_digest: message.route_digest,
         version_ports: message.version_ports.into_iter().filter_map(read_version_port).collect(),
         limited_ports: message.limited_ports.into_iter().map(read_port).collect::<Option<_>>()?,
-        allowed_sources: parse_allowed_sources(&message.allowed_sources).ok()?,
+        allowed_sources: parse_effective_sources(&message.allowed_sources).ok()?,
     };
     Some((message.id.parse().ok()?, service))
 }

@@ -117,7 +117,7 @@ impl Worker {
     }
 
     /// Lets the node publish the ports of Docker's stopped containers without the usual wait.
-    pub(crate) fn release_taken_ports(&self, ports: &BTreeSet<NodePort>) {
-        self.components.network.release_taken_ports(ports);
+    pub(crate) fn adopt_ports(&self, ports: &BTreeSet<NodePort>) {
+        self.components.network.adopt_ports(ports);
     }
 }

@@ -397,6 +397,11 @@ pub fn convert_service(state: &State, service: &model::Service) -> v1::Service {
         activity: state.activity(service).to_string(),
         stopped: service.find_stop_time().map_or(0, |since| since.0),
         awaits_dependency,
+        open_database_ports: state
+            .list_open_database_ports(&service.name, &service.spec)
+            .into_iter()
+            .map(u32::from)
+            .collect(),
         preempted: state.count_preempted_slots(service),
         image_update: describe_image_update(state, service).map(Box::new),
         next_run: find_next_run(service).map_or(0, |time| time.0),

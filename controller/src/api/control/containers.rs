@@ -121,6 +121,7 @@ async fn create_with_id(
     let preferred_label = request.near.split_once('=').map(|(key, value)| (key.to_owned(), value.to_owned()));
     let required_node = find_required_node(call, &state, &request)?;
     let mut spec = create_spec(&state, request, creator)?;
+    state.admit_publisher(&mut spec, /* known */ None, call.actor.address);
     // Drop the settings that the cluster's feature level does not support.
     spec.lower_to(state.level());
     // For a non-admin user, this also checks the permissions, and may create volumes.

@@ -42,6 +42,10 @@ pub(super) async fn apply(call: &Call, request: ApplyServiceRequest) -> Result<A
         keep_allowed_sources(&mut spec, &known.spec);
         keep_container_settings(&mut spec, &known.spec);
     }
+    if !spec.docker_settings.is_empty() {
+        let known = state.service_named(&service).map(|known| &*known.spec);
+        state.admit_publisher(&mut spec, known, call.actor.address);
+    }
     // Drop the settings that the cluster's feature level does not support.
     spec.lower_to(state.level());
     check_dependencies(&state, &service, &spec)?;

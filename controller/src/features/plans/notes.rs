@@ -9,7 +9,7 @@ use wharf_cluster::{
     },
     command::Command,
     diff::Difference,
-    exposure::{describe_together, list_opened_ports, suggest_allow_label, warn_of_allowed_containers},
+    exposure::{describe_together, list_opened_ports, warn_of_allowed_containers},
     ids::Timestamp,
     intent::{SOCKET_WARNING, has_unlimited_socket},
     model::{PortMode, ServiceName, ServiceSpec, StackSpec},
@@ -152,30 +152,20 @@ pub(super) fn describe_ports(state: &State, spec: &StackSpec) -> Vec<PlannedNote
                 PlannedNote::note(NoteKind::Network, &name, text)
             });
         };
-        let mut ordinary_ports = Vec::new();
-        for port in list_opened_ports(state.service_named(&name).map(|known| &*known.spec), wanted) {
-            // There is a warning if everybody could connect to the usual port of a database.
-            match port.format_warning(&name) {
-                Some(warning) => add_note(warning, true),
-                None => ordinary_ports.push(port),
-            }
-        }
+        let known = state.service_named(&name).map(|known| &*known.spec);
+        let opened = list_opened_ports(known, wanted, &state.list_open_database_ports(&name, wanted));
         // A mistyped key or label would otherwise open the ports with a mere note.
         let was_limited = state.service_named(&name).is_some_and(|known| {
             !known.spec.allowed_sources.is_empty() && known.spec.allowed_sources != wanted.allowed_sources
         });
-        for text in describe_together(&ordinary_ports) {
+        for text in describe_together(&opened) {
             add_note(if was_limited { format!("it loses a limit: {text}") } else { text }, was_limited);
         }
         // Like the notes above, these appear once, with the change.
         if state.service_named(&name).is_none_or(|known| known.spec.allowed_sources != wanted.allowed_sources)
+            && let Some(warning) = warn_of_allowed_containers(wanted, state.subnet_pool())
         {
-            if let Some(warning) = warn_of_allowed_containers(wanted, state.subnet_pool()) {
-                add_note(warning, true);
-            }
-            if let Some(note) = suggest_allow_label(wanted) {
-                add_note(note, false);
-            }
+            add_note(warning, true);
         }
         let has_restricted_ingress = !wanted.allowed_sources.is_empty()
             && wanted.template.container.ports.iter().any(|port| port.mode == PortMode::Ingress);

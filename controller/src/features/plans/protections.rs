@@ -67,7 +67,7 @@ fn list_lost_settings(before: &ServiceSpec, after: &ServiceSpec) -> BTreeSet<Str
     let gains_privilege = list_service_privileges(after).iter().any(|own| !privileges.contains(own));
     let lacks_file = old.files.iter().any(|file| new.files.iter().all(|own| own.target != file.target));
     let mut lost = select_texts(&[
-        (!list_opened_ports(Some(before), after).is_empty(), "the limit of its ports"),
+        (!list_opened_ports(Some(before), after, &BTreeSet::new()).is_empty(), "the limit of its ports"),
         (gains_privilege, "the limit of its privileges"),
         (lacks_file, "a secret or config"),
         (!list_options(old).is_subset(&list_options(new)), "an option of its command"),

@@ -211,8 +211,11 @@ impl Queue {
             }
             Event::AdoptionRecorded { adoption } => self.add(Part::Node(adoption.node)),
             Event::AdoptionEnded { node, .. } => self.add(Part::Node(*node)),
-            Event::ClusterActivated | Event::ClusterRepositorySet { .. } | Event::PrivateRangesSet { .. } => {
-                self.needs_all = true
+            Event::ClusterActivated
+            | Event::ClusterRepositorySet { .. }
+            | Event::PrivateRangesSet { .. }
+            | Event::LevelRaised { .. } => {
+                self.needs_all = true;
             }
             Event::SourceRecorded { source } => self.add(Part::Source(source.name.clone())),
             Event::SourceRemoved { name } => self.add(Part::Source(name.clone())),

@@ -144,8 +144,9 @@ pub(super) fn examine_service(
     let of_image =
         image_update.and_then(|image_update| find_image_problem(state, service, &image_update, now));
     let of_files = wharf_problems::find_replaced_file_problem(state, service);
+    let of_ports = wharf_problems::find_open_database_problem(state, service);
     Examination {
-        problems: problem.into_iter().chain(of_image).chain(of_files).collect(),
+        problems: problem.into_iter().chain(of_image).chain(of_files).chain(of_ports).collect(),
         deadline: deadlines.into_iter().flatten().min(),
         tasks: task_count,
     }

@@ -73,6 +73,7 @@ mod node_tasks;
 mod node_updates;
 mod nodes;
 mod peers;
+mod private_ports;
 mod proxies;
 mod pushes;
 mod registries;
@@ -201,6 +202,8 @@ pub struct DispatcherState {
     duplicate_agents: DuplicateAgents,
     /// Addresses of all controllers.
     controllers: Vec<String>,
+    /// Addresses that may connect to the ports of databases.
+    machine_addresses: BTreeSet<wharf_cluster::model::AddressRange>,
     node_count: usize,
     /// Time until which agents may still be connecting to this new leader: twice the timeout of a node. Until
     /// then, each new session postpones the detection of silent nodes.
@@ -264,6 +267,7 @@ impl DispatcherState {
             reports: ReportQueue::default(),
             duplicate_agents: DuplicateAgents::from_state(state, now),
             controllers: list_controller_addresses(state),
+            machine_addresses: state.list_machine_addresses(),
             node_count,
             connecting_until: now + 2 * timeout,
             nodes_with_messages: BTreeSet::new(),

@@ -528,6 +528,8 @@ impl Level {
     pub const RESET_USERS_ARE_NEW: Level = Level::TENTH;
     /// A user gives a service the image of another stack only with a permit.
     pub const OWNED_IMAGES: Level = Level::TENTH;
+    /// Ports of databases are open only to the cluster's machines, and nodes report their firewalls.
+    pub const PRIVATE_PORTS: Level = Level::TENTH;
 }
 
 /// Features of level 10 for the traffic between nodes.

@@ -1,7 +1,7 @@
 //! Firewall rules that restrict the client addresses which may connect to a service's published ports: the
 //! Compose key `x-wharf-allow`, and the label `wharf.allow`, which Docker's clients can send too.
 
-use super::{ContainerSpec, PortMode, PortRange, Service, ServiceSpec};
+use super::{ContainerSpec, PortMode, PortRange, Service, ServiceSpec, is_default};
 use crate::error::InvalidValue;
 use serde::{Deserialize, Serialize};
 use std::{
@@ -102,6 +102,13 @@ impl FromStr for AddressRange {
     }
 }
 
+impl From<IpAddr> for AddressRange {
+    fn from(address: IpAddr) -> Self {
+        let first = address.to_canonical();
+        AddressRange { first, prefix_length: count_bits(first) }
+    }
+}
+
 impl fmt::Display for AddressRange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.prefix_length == count_bits(self.first) {
@@ -132,15 +139,25 @@ pub struct SourceRule {
     pub targets: PortRange,
     /// Allowed source addresses.
     pub sources: BTreeSet<AddressRange>,
+    /// True if the rule is Wharf's default for a service that names no clients. Only agents get such rules.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_implied: bool,
 }
 
 impl SourceRule {
     /// Targets of a rule for all ports of a service.
     pub const ALL_PORTS: PortRange = PortRange { first: 1, last: u16::MAX };
+
+    /// Creates a rule that a user has written.
+    #[must_use]
+    pub fn new(targets: PortRange, sources: BTreeSet<AddressRange>) -> Self {
+        SourceRule { targets, sources, is_implied: false }
+    }
 }
 
-/// Rules for the published ports of a service. Without any rule, the ports are open to everybody. Otherwise,
-/// a port is closed unless a rule opens it, so that a port which is added without its rule is not exposed.
+/// Rules for the published ports of a service. Without any rule, the defaults in [`crate::exposure`] apply.
+/// Otherwise, a port is closed unless a rule opens it, so that a port which is added without its rule is not
+/// exposed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct AllowedSources(Vec<SourceRule>);
@@ -155,6 +172,11 @@ impl AllowedSources {
             return Err(InvalidValue(format!("has more than {MAX_RANGES} address ranges: combine them")));
         }
         Ok(AllowedSources(rules))
+    }
+
+    /// Creates rules that the cluster has derived, and has kept small enough.
+    pub(crate) fn from_implied(rules: Vec<SourceRule>) -> Self {
+        AllowedSources(rules)
     }
 
     /// Returns the rules of the label [`ALLOW_LABEL`], if a service or its container has it.
@@ -190,24 +212,10 @@ impl AllowedSources {
             };
             match rules.last_mut() {
                 Some(last) if last.targets == targets => last.sources.extend(ranges),
-                _ => rules.push(SourceRule { targets, sources: ranges }),
+                _ => rules.push(SourceRule::new(targets, ranges)),
             }
         }
         Self::new(rules)
-    }
-
-    /// Returns the value of the label [`ALLOW_LABEL`] that has these rules.
-    #[must_use]
-    pub fn format_label(&self) -> String {
-        let mut entries = Vec::new();
-        for SourceRule { targets, sources } in &self.0 {
-            let ports = if *targets == SourceRule::ALL_PORTS { String::new() } else { format!("{targets}=") };
-            entries.extend(sources.iter().map(|range| format!("{ports}{range}")));
-            if sources.is_empty() {
-                entries.push(format!("{ports}{NOBODY}"));
-            }
-        }
-        entries.join(",")
     }
 
     /// Returns the rules.
@@ -233,6 +241,20 @@ impl AllowedSources {
         ranges.dedup_by(|later, earlier| earlier.contains(later.first));
         let is_open = self.is_empty() || ranges == AddressRange::EVERYBODY;
         if is_open { None } else { Some(ranges) }
+    }
+
+    /// Returns whether a port of the container is open only to the cluster's machines, because its service
+    /// names no clients.
+    #[must_use]
+    pub fn is_private(&self, target: u16) -> bool {
+        self.0.iter().any(|rule| rule.is_implied) && self.find_limit(target).is_some()
+    }
+
+    /// Returns whether these rules say who may connect to a port of the container, and do not leave that to
+    /// the machine's firewall.
+    #[must_use]
+    pub fn names_clients(&self, target: u16) -> bool {
+        self.0.iter().any(|rule| !rule.is_implied) || self.is_private(target)
     }
 
     /// Returns whether these rules admit nobody to the ports of `container` whom the `other` rules keep out.

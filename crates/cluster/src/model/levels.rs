@@ -146,6 +146,7 @@ impl NodeDescription {
             routed_subnets,
             limitations,
             missing_programs,
+            closed_ports,
             disk_stamp,
             is_in_vpn,
             working_tunnels,
@@ -155,6 +156,9 @@ impl NodeDescription {
         }
         if *disk_stamp != 0 {
             return Level::REFUSED_COPIES;
+        }
+        if !closed_ports.is_empty() {
+            return Level::PRIVATE_PORTS;
         }
         if *keeps_points {
             return Level::NODE_POINTS;
@@ -208,6 +212,9 @@ impl NodeDescription {
         lowered.runs_pre_start &= level >= Level::PRE_START;
         if level < Level::REFUSED_COPIES {
             lowered.disk_stamp = 0;
+        }
+        if level < Level::PRIVATE_PORTS {
+            lowered.closed_ports.clear();
         }
         if level < Level::MISSING_PROGRAMS {
             lowered.missing_programs.clear();

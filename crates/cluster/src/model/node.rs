@@ -9,6 +9,8 @@ use std::{collections::BTreeMap, fmt, sync::Arc};
 /// Label of a node with the SSH destination, such as `root@host`, at which a client has reached its machine.
 /// It is only a hint: the certificates on the machine prove which node it is.
 pub const SSH_LABEL: &str = "wharf.ssh";
+/// Topic of the limitation of a node whose published ports are open although its firewall does not admit them.
+pub const FIREWALL_TOPIC: &str = "firewall";
 
 /// Machine that runs an agent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -272,6 +274,19 @@ pub struct NodeDescription {
     /// feature level 10.)
     #[serde(skip_serializing_if = "is_default")]
     pub working_tunnels: Vec<NodeId>,
+    /// Ports that the machine's firewall admits for nobody, if it rejects by default. (Since feature level
+    /// 10.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub closed_ports: Vec<ClosedPorts>,
+}
+
+/// Ports that the firewall of a machine admits for nobody.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClosedPorts {
+    /// Their protocol.
+    pub protocol: super::Protocol,
+    /// Their numbers.
+    pub ports: super::PortRange,
 }
 
 /// Part of a node that keeps it from running new tasks.

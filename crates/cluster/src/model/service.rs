@@ -276,6 +276,10 @@ pub struct Service {
     /// an old client has applied. For this image that is unknown. (Since feature level 9.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub image_before_pins: Option<String>,
+    /// Database ports of the container that were open to everybody before an upgrade or an adoption. They
+    /// stay open until the service names its clients. (Since feature level 10.)
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub inherited_ports: BTreeSet<u16>,
     /// Creation time.
     pub created: Timestamp,
     /// Time of the last change of the spec, or of the start of the removal.

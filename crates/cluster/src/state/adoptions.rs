@@ -25,6 +25,13 @@ impl State {
         self.adoptions.get(&(node, project.to_owned()))
     }
 
+    /// Returns whether a stack is about to replace a project of Docker.
+    #[must_use]
+    pub fn is_being_adopted(&self, stack: &str) -> bool {
+        self.adoptions()
+            .any(|adoption| adoption.project == stack && adoption.stage == AdoptionStage::Delivering)
+    }
+
     pub(super) fn store_adoption(&mut self, adoption: Arc<Adoption>) {
         self.adoptions.insert((adoption.node, adoption.project.clone()), adoption);
     }

@@ -4,21 +4,20 @@ use crate::world::{
     World,
     spec::{host_port, modify, replicated},
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use wharf_cluster::{
     command::Command,
-    exposure::{
-        Exposure, list_exposures, list_opened_ports, suggest_allow_label, warn_of_allowed_containers,
-    },
+    exposure::{Exposure, check_firewalls, list_exposures, list_opened_ports, warn_of_allowed_containers},
     level::Level,
     model::{
-        ALLOW_LABEL, AllowedSources, NodeDescription, Port, PortMode, ServiceName, ServiceSpec, SourceRule,
+        ALLOW_LABEL, AllowedSources, ClosedPorts, NodeDescription, Port, PortMode, PortRange, Protocol,
+        ServiceName, ServiceSpec, SourceRule,
     },
 };
 
 fn allow(source: &str) -> AllowedSources {
     let sources = [source.parse().unwrap()].into();
-    AllowedSources::new(vec![SourceRule { targets: SourceRule::ALL_PORTS, sources }]).unwrap()
+    AllowedSources::new(vec![SourceRule::new(SourceRule::ALL_PORTS, sources)]).unwrap()
 }
 
 fn create_db(image: &str, source: Option<&str>) -> ServiceSpec {
@@ -103,30 +102,30 @@ fn users_are_told_which_ports_are_open() {
     let local = Port { target: 6379, host_ip: Some("127.0.0.1".to_owned()), ..host_port(6379) };
     let ports = vec![ingress(80, Some(8080)), ingress(81, Some(8081)), ingress(5432, None), local];
     let open = modify(replicated("a", 1), |spec| spec.template.container.ports.clone_from(&ports));
+    let none = BTreeSet::new();
     let describe = |found: Vec<Exposure>| Vec::from_iter(found.iter().map(ToString::to_string));
     assert_eq!(
-        describe(list_exposures(&ports, &allow("10.0.0.0/8"))),
+        describe(list_exposures(&ports, &allow("10.0.0.0/8"), &none)),
         [
             "port 8080-8081/tcp (to 80-81) of every node is open to 10.0.0.0/8",
             "a free port (to 5432/tcp) of every node is open to 10.0.0.0/8",
             "port 6379/tcp at 127.0.0.1 of each task's node is open to that node only",
         ]
     );
-    let name = ServiceName::new("shop", "db");
-    let opened = list_opened_ports(None, &open);
-    assert_eq!(Vec::from_iter(opened.iter().map(|port| port.format_warning(&name).is_some())), [false, true]);
-
+    let opened = list_opened_ports(None, &open, &none);
+    let inherited = list_opened_ports(None, &open, &BTreeSet::from([5432]));
+    assert!(opened[1].to_string().contains("open to the cluster's machines only"), "{}", opened[1]);
     assert_eq!(
-        wharf_cluster::exposure::describe_together(&opened),
+        wharf_cluster::exposure::describe_together(&inherited),
         ["port 8080-8081/tcp (to 80-81) of every node is open to everybody; also a free port (to 5432/tcp)"]
     );
 
     let numbered = modify(open.clone(), |spec| spec.template.container.ports[2].published = Some(30_000));
     let with_limit = |source| modify(open.clone(), |spec| spec.allowed_sources = allow(source));
-    assert_eq!(list_opened_ports(Some(&numbered), &open), []);
-    assert_eq!(list_opened_ports(None, &with_limit("10.0.0.0/8")), []);
-    assert_eq!(list_opened_ports(Some(&with_limit("10.0.0.0/8")), &open), opened);
-    assert_eq!(list_opened_ports(None, &with_limit("::/0")).len(), 2);
+    assert_eq!(list_opened_ports(Some(&numbered), &open, &none), []);
+    assert_eq!(list_opened_ports(None, &with_limit("10.0.0.0/8"), &none), []);
+    assert_eq!(list_opened_ports(Some(&with_limit("10.0.0.0/8")), &open, &none), opened);
+    assert_eq!(list_opened_ports(None, &with_limit("::/0"), &none).len(), 2);
 }
 
 #[test]
@@ -136,7 +135,6 @@ fn a_label_has_the_rules_of_the_key() {
     assert_eq!(parse("10.1.0.0/16"), Ok(Some(allow("10.1.0.0/16"))));
     let text = "22=203.0.113.7,22=2001:db8::/32,80-81=0.0.0.0/0,80-81=::/0,53=nobody";
     let rules = parse(text).unwrap().unwrap();
-    assert_eq!(rules.format_label(), text);
     let counts = [22, 81, 53, 9].map(|port| rules.find_limit(port).map(|ranges| ranges.len()));
     assert_eq!(counts, [Some(2), None, Some(0), Some(0)]);
     for invalid in ["", "22=", "0=everybody", "9-8=everybody", "example.org", "10.0.0.1,"] {
@@ -146,7 +144,7 @@ fn a_label_has_the_rules_of_the_key() {
 }
 
 #[test]
-fn plans_name_the_label_and_ranges_that_admit_containers() {
+fn plans_name_the_ranges_that_admit_containers() {
     let limit = |source: &str| {
         modify(replicated("a", 1), |spec| {
             spec.template.container.ports = vec![host_port(80)];
@@ -157,9 +155,66 @@ fn plans_name_the_label_and_ranges_that_admit_containers() {
     let sources = ["10.0.0.0/8", "10.65.0.7", "10.1.0.0/16", "0.0.0.0/0", "2001:db8::/32"];
     let is_warned = sources.map(|source| warn_of_allowed_containers(&limit(source), pool).is_some());
     assert_eq!(is_warned, [true, true, false, false, false]);
+}
 
-    let mut spec = limit("203.0.113.7");
-    assert!(suggest_allow_label(&spec).unwrap().ends_with("{wharf.allow: \"203.0.113.7\"}"));
-    spec.labels.insert(ALLOW_LABEL.to_owned(), "203.0.113.7".to_owned());
-    assert_eq!(suggest_allow_label(&spec), None);
+#[test]
+fn an_upgrade_leaves_a_database_open_until_it_names_its_clients() {
+    let mut world = World::with_nodes(1);
+    let find_limit = |world: &World, name: &str, target: u16| {
+        let service = world.service(name);
+        world.state.find_effective_sources(service, service.template_version).find_limit(target)
+    };
+    let publish = |first: u16| {
+        modify(replicated("db:1", 1), |spec| {
+            let database = Port { target: 5432, ..host_port(first) };
+            spec.template.container.ports = vec![database, Port { target: 5433, ..host_port(first + 1) }];
+        })
+    };
+    world.apply("old", vec![("db", publish(7000))]).unwrap();
+    assert_eq!(find_limit(&world, "old/db", 5432), None);
+    world.propose(Command::RaiseLevel { to: Level::NEWEST }).unwrap();
+    world.apply("new", vec![("db", publish(8000))]).unwrap();
+    let machines = Some(Vec::from_iter(world.state.list_machine_addresses()));
+    assert_eq!(find_limit(&world, "new/db", 5432), machines);
+    assert_eq!(find_limit(&world, "new/db", 5433), None);
+
+    world.apply("old", vec![("db", publish(7002))]).unwrap();
+    assert_eq!(find_limit(&world, "old/db", 5432), None);
+    let named = modify(publish(7002), |spec| spec.allowed_sources = allow("203.0.113.7"));
+    world.apply("old", vec![("db", named)]).unwrap();
+    world.apply("old", vec![("db", publish(7002))]).unwrap();
+    assert_eq!(find_limit(&world, "old/db", 5432), machines);
+}
+
+#[test]
+fn a_firewall_that_rejects_by_default_refuses_only_new_public_ports() {
+    let mut world = World::at_newest_level(1);
+    let publish = |port: Port| modify(replicated("a", 1), |spec| spec.template.container.ports = vec![port]);
+    world.apply("shop", vec![("web", publish(host_port(8080)))]).unwrap();
+    let node = world.node(0);
+    let closed_ports =
+        vec![ClosedPorts { protocol: Protocol::Tcp, ports: PortRange { first: 1, last: 8999 } }];
+    let known = NodeDescription::clone(&world.state.node(node).unwrap().description);
+    world
+        .propose(Command::DescribeNode { node, description: NodeDescription { closed_ports, ..known } })
+        .unwrap();
+
+    let local = Port { host_ip: Some("127.0.0.1".to_owned()), ..host_port(8081) };
+    let named = modify(publish(host_port(8081)), |spec| spec.allowed_sources = allow("0.0.0.0/0"));
+    for (spec, is_refused) in [
+        (publish(host_port(8081)), true),
+        (publish(Port { published: None, ..host_port(8081) }), false),
+        (publish(Port { target: 81, published: None, ..host_port(8081) }), true),
+        (publish(host_port(8080)), false),
+        (publish(host_port(9000)), false),
+        (publish(Port { protocol: Protocol::Udp, ..host_port(8081) }), false),
+        (publish(Port { target: 5432, ..host_port(5432) }), false),
+        (publish(local), false),
+        (named, false),
+    ] {
+        let ports = spec.template.container.ports.clone();
+        let service = ServiceName::new("shop", "web");
+        let command = Command::ApplyService { service, spec: spec.into(), expected_version: 1 };
+        assert_eq!(check_firewalls(&world.state, &command).is_err(), is_refused, "{ports:?}");
+    }
 }

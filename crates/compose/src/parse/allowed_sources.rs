@@ -42,7 +42,7 @@ pub(super) fn parse_allowed_sources(
     }
     let rules = match field.as_object() {
         Some(mapping) if !field.is_empty_mapping() => parse_rules(&field, &mapping, ports, report),
-        _ => vec![SourceRule { targets: SourceRule::ALL_PORTS, sources: parse_sources(&field, report) }],
+        _ => vec![SourceRule::new(SourceRule::ALL_PORTS, parse_sources(&field, report))],
     };
     AllowedSources::new(rules).unwrap_or_else(|reason| {
         field.error(report, reason);
@@ -91,7 +91,7 @@ fn parse_rules(
             value.error_hint(report, "the service publishes no such port", hint);
             continue;
         };
-        rules.push(SourceRule { targets, sources: parse_sources(&value, report) });
+        rules.push(SourceRule::new(targets, parse_sources(&value, report)));
     }
     let lacks_rule = |port: &&Port| !rules.iter().any(|rule| rule.targets.numbers().contains(&port.target));
     if let Some(Port { target, .. }) = ports.iter().find(lacks_rule) {

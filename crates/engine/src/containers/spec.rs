@@ -137,7 +137,6 @@ pub(super) fn convert_request(
     networks::set_networks(&mut container, definition, references, &mut converted.beside)?;
     let ports = ports::convert_ports(config, host, references.scope)?;
     if networks::can_publish_ports(&container) {
-        converted.warnings.extend(ports::warn_of_open_ports(config, &ports));
         container.ports = ports;
     } else if !ports.is_empty() {
         converted.warnings.push("Published ports are discarded when using host network mode".to_owned());

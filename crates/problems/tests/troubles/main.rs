@@ -2,6 +2,7 @@
 
 mod commands;
 mod machines;
+mod open_databases;
 mod past;
 mod registries;
 mod routes;

@@ -125,7 +125,7 @@ def deploy(console):
     assert "too large" in answer.text(), answer.text()[:500]
     page.fill("#file", "name: shop\nservices:\n  db:\n    image: busybox:1\n    ports: ['5432:5432']\n")
     console.press("Show the plan")
-    expect(page.locator("#plan .warning")).to_contain_text("the usual port of PostgreSQL")
+    expect(page.locator("#plan")).to_contain_text("open to the cluster's machines only")
     plan_shop(console, "missing")
     console.shows("#findings", re.compile("error: service web.*busybox:missing"))
     plan_shop(console, 1)

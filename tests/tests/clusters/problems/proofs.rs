@@ -66,6 +66,7 @@ pub(super) fn find_proof(kind: Kind) -> Proof {
         Kind::NodeRemoved | Kind::NodeCopied => EndsIn("tests/tests/clusters/removed_nodes.rs"),
         Kind::TrafficUnencrypted => EndsIn("tests/tests/clusters/encrypted_traffic.rs"),
         Kind::SecretOutdated => EndsIn("tests/tests/clusters/stores.rs"),
+        Kind::DatabaseOpen => EndsIn("crates/problems/tests/troubles/open_databases.rs"),
         Kind::OutOfMemory => EndsIn("tests/tests/clusters/node_faults.rs"),
         Kind::RegistryDiverged => EndsIn("tests/tests/clusters/lost_registry.rs"),
         Kind::SlowStart

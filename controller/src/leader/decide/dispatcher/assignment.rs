@@ -75,7 +75,7 @@ impl SentTask {
             connections: task.connections.clone(),
             service,
             moving,
-            allowed_sources: find_host_limits(state, task).cloned().unwrap_or_default(),
+            allowed_sources: find_host_limits(state, task).unwrap_or_default(),
             image_volumes: image_volumes::Summary::of(state, task),
             restart: state
                 .service(task.service)
@@ -252,7 +252,7 @@ impl Assignment {
             template_version: task.template_version,
             container: Some(message),
             limited_ports,
-            allowed_sources: allowed_sources.map(encode_allowed_sources).unwrap_or_default(),
+            allowed_sources: allowed_sources.as_ref().map(encode_allowed_sources).unwrap_or_default(),
             resources: Some((&template.resources).into()),
             volumes: volumes.collect(),
             depends_on,
@@ -380,9 +380,9 @@ fn create_data_plan(state: &State, task: &Task) -> Option<DataPlan> {
 
 /// Returns the source addresses that may reach the ports which a task publishes on its own node. Returns
 /// `None` if it has no such ports, or if everybody may reach them.
-fn find_host_limits<'a>(state: &'a State, task: &Task) -> Option<&'a AllowedSources> {
-    let allowed = state.service(task.service)?.find_allowed_sources(task.template_version);
-    allowed.limits_host_ports(&state.template_of(task)?.container).then_some(allowed)
+fn find_host_limits(state: &State, task: &Task) -> Option<AllowedSources> {
+    let allowed = state.find_effective_sources(state.service(task.service)?, task.template_version);
+    allowed.limits_host_ports(&state.template_of(task)?.container).then(|| allowed.into_owned())
 }
 
 /// Returns whether a task goes on if it is unhealthy before any check has passed, as under Docker Compose. A

@@ -28,6 +28,7 @@ impl DispatcherState {
             self.mark_task_changed(node, task);
         }
         self.observe_networks(state, event);
+        self.observe_machine_addresses(state, event);
         self.observe_proxies(state, event);
         self.observe_floating_address(state, event);
         self.observe_image_volumes(state, event);
@@ -285,7 +286,7 @@ impl DispatcherState {
         }
     }
 
-    fn mark_tasks_changed(&mut self, state: &State, service: ServiceId) {
+    pub(super) fn mark_tasks_changed(&mut self, state: &State, service: ServiceId) {
         for task in state.tasks_of(service) {
             let Some(node) = task.node else { continue };
             self.mark_task_changed(node, task.id);
@@ -296,6 +297,7 @@ impl DispatcherState {
     /// missed.
     pub fn resync(&mut self, state: &State) {
         self.node_updates.set_level(state.level());
+        self.machine_addresses = state.list_machine_addresses();
         self.resync_proxies();
         self.update_floating_parts(state);
         self.node_tasks = NodeTasks::from_state(state);
@@ -340,7 +342,10 @@ fn may_change_allowed_sources(state: &State, id: ServiceId, has_new_template: bo
         return false;
     }
     // An update that keeps the template may have removed rules, which the state no longer shows.
-    if !has_new_template {
+    // Any update may end the inheritance of a database's port.
+    if !has_new_template
+        || state.service(id).is_some_and(|service| !service.spec.list_unlimited_database_ports().is_empty())
+    {
         return true;
     }
     // The old templates still have their rules. If no template has any, nothing has changed.

@@ -377,7 +377,7 @@ impl NetworkUpdates {
             Some(IngressPort { published: published?, target, protocol })
         });
         let ports = ports.collect();
-        let allowed_sources = &service.spec.allowed_sources;
+        let allowed_sources = state.find_effective_sources(service, service.template_version);
         // Ports that only some source addresses may reach are sent in a field of their own, so that an agent
         // which cannot enforce the limit does not publish them.
         let (ports, limited_ports) =
@@ -393,7 +393,7 @@ impl NetworkUpdates {
             limited_ports,
             version_ports: list_version_ports(service),
             route_digest: digest_routes(&service.spec),
-            allowed_sources: encode_allowed_sources(allowed_sources),
+            allowed_sources: encode_allowed_sources(&allowed_sources),
             local: service.spec.local_traffic,
             // A preview is the stack of a Git branch. Other stacks find its services only by their full
             // names.

@@ -483,7 +483,7 @@ impl NetworkIndex {
     }
 
     /// Notifies all nodes in the networks of a service.
-    fn notify_service(&self, id: ServiceId, notify: &mut impl FnMut(Audience, NetworkItem)) {
+    pub(super) fn notify_service(&self, id: ServiceId, notify: &mut impl FnMut(Audience, NetworkItem)) {
         for vni in self.networks_of(id) {
             notify(Audience::Network(vni), NetworkItem::Service(id));
         }

@@ -168,6 +168,9 @@ fn migrate(state: &mut State, from: Level, to: Level) {
     if reaches(Level::PINNED_IMAGES) {
         state.record_images_before_pins();
     }
+    if reaches(Level::PRIVATE_PORTS) {
+        state.record_inherited_ports();
+    }
     if reaches(Level::DATA_IDENTITIES) {
         identities::migrate(state);
     }

@@ -203,6 +203,9 @@ fn create_service(state: &mut State, id: ServiceId, name: &ServiceName, spec: &A
     state.add_declared_ports(id, spec);
     let mut service = new_service(id, name.clone(), spec, state.now);
     service.change = change_records::record_creation(state, name, spec);
+    if state.has_private_ports() && state.is_being_adopted(&name.stack) {
+        service.inherited_ports = spec.list_unlimited_database_ports();
+    }
     state.index_image_volumes(&mut service);
     state.services.insert(id, Arc::new(service));
 }
@@ -316,6 +319,7 @@ fn new_service(id: ServiceId, name: ServiceName, spec: &Arc<ServiceSpec>, now: T
         removes_volumes: false,
         stop: None,
         image_before_pins: None,
+        inherited_ports: BTreeSet::new(),
         created: now,
         updated: now,
         executions: Vec::new(),
@@ -418,6 +422,10 @@ fn update_service(
     super::scaling::note_change(service, spec);
     super::image_updates::note_change(service, spec, rollout);
     let author = find_template_author(service, spec, template_version, rollout);
+    // The update that names the clients may still be rolled back, so only the next one ends the inheritance.
+    if !is_rollback && !service.inherited_ports.is_empty() {
+        service.inherited_ports = &service.inherited_ports & &service.spec.list_unlimited_database_ports();
+    }
     service.spec = spec.clone();
     if let Some(rollout) = rollout {
         service.rollout = Some(Rollout {
@@ -502,6 +510,14 @@ impl State {
             change(&mut self.services, &id, |service| {
                 service.image_before_pins = Some(service.spec.template.container.image.clone());
             });
+        }
+    }
+
+    /// Keeps the ports of databases open that an earlier version has published.
+    pub(in crate::state) fn record_inherited_ports(&mut self) {
+        let ports = self.services().map(|service| (service.id, service.spec.list_unlimited_database_ports()));
+        for (id, ports) in Vec::from_iter(ports.filter(|(_, ports)| !ports.is_empty())) {
+            change(&mut self.services, &id, |service| service.inherited_ports = ports);
         }
     }
 

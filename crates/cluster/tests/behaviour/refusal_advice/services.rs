@@ -100,7 +100,7 @@ pub(super) fn start_suspended_job(world: &mut World) -> Case {
 pub(super) fn limit_port(world: &mut World) -> Case {
     let open = modify(replicated("db:1", 1), |spec| spec.template.container.ports = vec![host_port(5432)]);
     run(world, apply(open.clone()));
-    let rule = SourceRule { targets: SourceRule::ALL_PORTS, sources: ["10.0.0.0/8".parse().unwrap()].into() };
+    let rule = SourceRule::new(SourceRule::ALL_PORTS, ["10.0.0.0/8".parse().unwrap()].into());
     Case::prepared(apply(ServiceSpec { allowed_sources: AllowedSources::new(vec![rule]).unwrap(), ..open }))
 }
 

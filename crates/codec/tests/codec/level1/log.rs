@@ -113,6 +113,7 @@ fn node_commands() -> Vec<Command> {
         disk_stamp: 0,
         is_in_vpn: false,
         working_tunnels: Vec::new(),
+        closed_ports: Vec::new(),
     };
     let with_hostname =
         |hostname: &str| NodeDescription { hostname: hostname.to_owned(), ..description.clone() };

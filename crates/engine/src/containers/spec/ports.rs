@@ -4,9 +4,8 @@
 //! port on the node. Both sides can be ranges. The spec has one entry for each pair of a single target and a
 //! binding.
 
-use std::{collections::BTreeSet, net::IpAddr};
+use std::collections::BTreeSet;
 
-use wharf_cluster::model::ALLOW_LABEL;
 use wharf_proto::v1;
 
 use crate::{
@@ -17,8 +16,6 @@ use crate::{
 
 /// Largest number of published ports of a container.
 const MAX_PORTS: usize = 2000;
-/// Label of the containers of Docker Compose. Unlike its other labels, no image passes it on.
-const COMPOSE_HASH_LABEL: &str = "com.docker.compose.config-hash";
 
 /// Returns the ports that the container publishes.
 pub(super) fn convert_ports(
@@ -64,20 +61,6 @@ pub(super) fn convert_ports(
         }
     }
     Ok(ports)
-}
-
-/// Returns a warning if Docker Compose opens ports to everybody. Its file may have `x-wharf-allow`, of which
-/// the request has no trace.
-pub(super) fn warn_of_open_ports(config: &Config, ports: &[v1::Port]) -> Option<String> {
-    let is_local = |address: &str| address.parse::<IpAddr>().is_ok_and(|address| address.is_loopback());
-    let is_open = ports.iter().any(|port| !port.host_ip.as_deref().is_some_and(is_local));
-    let labels = &config.labels;
-    (is_open && labels.contains_key(COMPOSE_HASH_LABEL) && !labels.contains_key(ALLOW_LABEL)).then(|| {
-        format!(
-            "its published ports are open to everybody, because Docker Compose does not send x-wharf-allow; to \
-             limit them, set the label {ALLOW_LABEL}=ADDRESS; to end this warning, {ALLOW_LABEL}=everybody"
-        )
-    })
 }
 
 /// Position of a target in its range: 8001 in `8000-8009` has the index 1 and the count 10.

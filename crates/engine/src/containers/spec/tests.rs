@@ -287,22 +287,6 @@ fn volumes_of_other_containers_are_shared() {
 }
 
 #[test]
-fn compose_is_warned_of_the_ports_that_it_opens_to_everybody() {
-    let hash = "com.docker.compose.config-hash";
-    for (labels, address, is_warned) in [
-        (json!({ hash: "1" }), "", true),
-        (json!({ hash: "1" }), "127.0.0.1", false),
-        (json!({ hash: "1", "wharf.allow": "everybody" }), "", false),
-        (json!({}), "", false),
-    ] {
-        let bindings = json!({ "5432/tcp": [{ "HostIp": address, "HostPort": "5432" }] });
-        let request = json!({ "Labels": labels, "HostConfig": { "PortBindings": bindings } });
-        let warnings = try_convert(&node(), request).unwrap().warnings.concat();
-        assert_eq!(warnings.contains("x-wharf-allow"), is_warned, "{labels} {address}: {warnings}");
-    }
-}
-
-#[test]
 fn containers_of_a_cluster_can_be_placed() {
     let request = json!({
         "Env": ["constraint:node==a1", "constraint:disk!=hdd"],

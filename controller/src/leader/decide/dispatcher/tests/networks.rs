@@ -374,7 +374,7 @@ fn limited_ports_are_only_in_fields_that_old_agents_ignore() {
         wharf_cluster::model::NodeDescription::clone(&cluster.state.node(nodes[0]).unwrap().description);
     let description = wharf_cluster::model::NodeDescription { limits_sources: true, ..description };
     cluster.execute(Command::DescribeNode { node: nodes[0], description });
-    let rule = SourceRule { targets: SourceRule::ALL_PORTS, sources: ["10.0.0.0/8".parse().unwrap()].into() };
+    let rule = SourceRule::new(SourceRule::ALL_PORTS, ["10.0.0.0/8".parse().unwrap()].into());
     cluster.take_messages(nodes[0]);
     let mut web =
         ServiceSpec { allowed_sources: AllowedSources::new(vec![rule]).unwrap(), ..ServiceSpec::default() };
