@@ -65,6 +65,7 @@ impl ServiceSpec {
         !matches!(self.mode, Mode::Replicated { replicas: 0 | 1 })
             || self.scale.is_some()
             || !container.ports.is_empty()
+            || container.csi_driver.is_some()
             || test.is_some_and(|test| *test != HealthTest::Disabled)
             // A label such as `traefik.enable=false` declares no route.
             || (has_route_labels(labels)
