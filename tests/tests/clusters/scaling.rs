@@ -240,7 +240,7 @@ volumes:
 "
     ));
     let wait_until_asleep = || {
-        let list_tasks = || cluster.run_line("get tasks --all -o name");
+        let list_tasks = || cluster.run_line("get tasks -o name");
         wait_until("both services are asleep", 120, list_tasks, |tasks| !tasks.contains("site/"));
     };
     let node = &cluster.agent_host(0).address;

@@ -10,7 +10,7 @@ use super::{
 use wharf_cluster::{
     event::Event,
     ids::{NodeId, ServiceId, TaskId},
-    model::{DeletionOrder, Mode, NodeState, PortMode, Task},
+    model::{DeletionOrder, Mode, NodeState, PortMode, RestartPolicy, ServiceName, Task},
     state::State,
 };
 
@@ -32,6 +32,7 @@ impl DispatcherState {
         self.observe_proxies(state, event);
         self.observe_floating_address(state, event);
         self.observe_image_volumes(state, event);
+        self.observe_default_restarts(state, event);
         for (node, task) in self.waiting.apply_event(state, event) {
             self.mark_task_changed(node, task);
         }
@@ -270,6 +271,21 @@ impl DispatcherState {
         for task in tasks {
             let Some(node) = task.node else { continue };
             self.mark_task_changed(node, task.id);
+        }
+    }
+
+    /// Marks the tasks whose default restart policy may have another meaning now, because their service has
+    /// gained or lost its second replica, or has a new dependent.
+    fn observe_default_restarts(&mut self, state: &State, event: &Event) {
+        let (Event::ServiceCreated { id, .. } | Event::ServiceUpdated { id, .. }) = event else { return };
+        let Some(service) = state.service(*id) else { return };
+        let names = service.spec.depends_on.keys().map(|name| ServiceName::new(&service.name.stack, name));
+        for other in names.filter_map(|name| state.service_named(&name)).chain([service]) {
+            let is_or_was_single = other.spec.mode == Mode::Replicated { replicas: 1 }
+                || state.slots_of(other.id).nth(1).is_none();
+            if is_or_was_single && other.spec.template.restart == RestartPolicy::without_key() {
+                self.mark_tasks_changed(state, other.id);
+            }
         }
     }
 
