@@ -17,6 +17,7 @@ services:
     stop_signal: SIGKILL
     restart: always
     ports: ['8080:80']
+    x-wharf-allow: everybody
     deploy: {update_config: {monitor: 1s}}
 TEXT
     succeed wharf apply --yes --build -f "$work/site/compose.yaml"

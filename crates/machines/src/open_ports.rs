@@ -51,7 +51,7 @@ fn describe_service(service: &Service) -> std::result::Result<Vec<String>, Inval
     Ok(exposures.iter().map(|exposure| format!("open: {name}: {exposure}")).collect())
 }
 
-/// Returns a line for each service and each node with ports that stay open only because they were open before.
+/// Returns a line for each service and node with ports that stay open only because they were open before.
 ///
 /// # Errors
 /// If a request fails.

@@ -341,6 +341,8 @@ impl Probe<'_> {
         for node in self.nodes {
             let mut server = create_service(node, &format!("busybox httpd -p {SERVER_PORT} -h /www"));
             server["ports"] = json!([SERVER_PORT.to_string()]);
+            // No firewall has a rule for this free port.
+            server["x-wharf-allow"] = json!("everybody");
             // The route is plain HTTP, so that the cluster orders no certificate for it.
             server["x-wharf-route"] =
                 json!(format!("http://{}:{SERVER_PORT}", format_route_host(node, self.stack)));

@@ -14,6 +14,7 @@ services:
     image: $REGISTRY/busybox:1
     command: [sh, -c, "until wget -q -O /www/index.html http://db/; do sleep 1; done; exec httpd -f -p 80 -h /www"]
     ports: ["8080:80"]
+    x-wharf-allow: everybody
     x-wharf-route: ["*.shop.test:80"]
     deploy: {mode: global, update_config: {monitor: 1s}}
   db:
@@ -23,6 +24,7 @@ services:
     command: [httpd, -f, -p, "80", -h, /www]
     # The service has one task, so requests to the other nodes pass a tunnel.
     ports: ["8081:80"]
+    x-wharf-allow: everybody
     volumes: ["data:/data"]
     deploy: {update_config: {monitor: 1s}}
 

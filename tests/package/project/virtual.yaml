@@ -6,6 +6,7 @@ services:
     stop_signal: SIGKILL
     restart: always
     ports: ["8082:80"]
+    x-wharf-allow: everybody
     deploy:
       placement: {constraints: [node.hostname == docker]}
       update_config: {monitor: 1s}

@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, fmt, sync::Arc};
 /// Label of a node with the SSH destination, such as `root@host`, at which a client has reached its machine.
 /// It is only a hint: the certificates on the machine prove which node it is.
 pub const SSH_LABEL: &str = "wharf.ssh";
-/// Topic of the limitation of a node whose published ports are open although its firewall does not admit them.
+/// Topic of the limitation of a node with open ports that its firewall does not admit.
 pub const FIREWALL_TOPIC: &str = "firewall";
 
 /// Machine that runs an agent.

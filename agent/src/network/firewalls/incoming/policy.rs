@@ -1,9 +1,10 @@
 //! Decides how far the firewall holds for each published port. This module does no I/O.
 //!
-//! A rule that denies a port or a sender holds. The rejection by default holds for the ports that the firewall
-//! has ever admitted by number, unless their service names its clients. So deleting a rule closes its port,
-//! but enabling a firewall takes no site down. Neither does an upgrade or an adoption: an *inherited* port,
-//! which was open before, is exempt for as long as the firewall would close it to strangers.
+//! A rule that denies a port or a sender holds. The rejection by default holds for the ports that the
+//! firewall has ever admitted by number, unless their service names its clients. So deleting a rule closes
+//! its port, but enabling a firewall takes no site down. Neither does an upgrade or an adoption: an
+//! *inherited* port, which was open before, is exempt for as long as the firewall would close it to
+//! strangers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
