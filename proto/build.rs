@@ -66,6 +66,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             "#[serde(skip_serializing_if = \"Option::is_none\")]",
         )
         .field_attribute(".wharf.v1.NodeDescription.disk_stamp", "#[serde(skip)]")
+        .field_attribute(".wharf.v1.SourceRule.is_implied", "#[serde(skip)]")
         .field_attribute(".wharf.v1.StackSpec.skips_point", "#[serde(skip)]")
         .field_attribute(".wharf.v1.StackSpec.tells_pins", "#[serde(skip)]")
         .field_attribute(".wharf.v1.ServiceSpec.restart_origin", "#[serde(skip)]")

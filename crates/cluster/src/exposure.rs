@@ -201,7 +201,7 @@ pub fn list_opened_ports(
         !known.iter().any(|old| {
             (old.targets, old.protocol, old.mode, old.address)
                 == (new.targets, new.protocol, new.mode, new.address)
-                && old.is_private == new.is_private
+                && (new.is_private || !old.is_private)
                 && (new.published.is_none() || new.published == old.published)
         })
     };
