@@ -4,8 +4,8 @@
 //! them over if its settings and its node are the same. Nothing of this is stored: the scheduler and
 //! the assignments of agents use it.
 //!
-//! No replacement that the cluster starts by itself deletes them. Jobs are the exception: their files end with
-//! each attempt, as they do with their success.
+//! No replacement that the cluster starts by itself deletes them. Jobs are the exception: their files end
+//! with each attempt, as they do with their success.
 
 use super::{Candidate, State};
 use crate::{
