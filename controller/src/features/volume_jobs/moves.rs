@@ -133,7 +133,11 @@ impl VolumeMover {
         // The proposal is outside of `run_until_cancelled`. A cancelled proposal could still commit, and
         // nobody would end that move.
         match self.propose_move().await? {
-            Some(moving) => self.finish(from, moving, transfer).boxed().await,
+            Some(moving) => {
+                // If the volume has changed its node meanwhile, the pre-copy is useless.
+                let transfer = (moving.from == from).then_some(transfer);
+                self.finish(moving, transfer).boxed().await
+            }
             None => Ok(()),
         }
     }
@@ -191,13 +195,14 @@ impl VolumeMover {
         }
     }
 
-    /// Waits until no task uses the volume, copies the rest, and records the end of the move. `transfer` has
-    /// the pre-copy from the node `from`.
-    async fn finish(&self, from: NodeId, moving: VolumeMove, mut transfer: Transfer) -> Result<(), Status> {
+    /// Waits until no task uses the volume, copies the rest, and records the end of the move. Without the
+    /// `transfer` of a pre-copy, it begins with one.
+    async fn finish(&self, moving: VolumeMove, transfer: Option<Transfer>) -> Result<(), Status> {
         let copy = async move {
-            if moving.from != from {
-                bail!("it has changed its node during the copy; try again");
-            }
+            let mut transfer = match transfer {
+                Some(transfer) => transfer,
+                None => self.copy_while_running(moving.from).boxed().await?,
+            };
             wait_until_unused(&self.core, &self.name, &[moving.from, moving.to], &|note| {
                 self.client.send_note(note);
             })
