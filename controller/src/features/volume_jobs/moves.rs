@@ -17,7 +17,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use anyhow::{Error, Result, bail};
+use anyhow::{Error, Result};
 use futures::{FutureExt, future::BoxFuture};
 use tonic::Status;
 

@@ -56,7 +56,7 @@ pub fn check_image_read(state: &State, rights: &Rights, read: ImageRead<'_>) -> 
 pub fn tabulate_image_reads(state: &State, rights: &Rights) -> BTreeMap<String, bool> {
     // The decision can change only at the name of a stack, and at a permit.
     let runs = state.services_of(RUN_STACK).map(|run| find_service_owner(&run.name, &run.spec).to_owned());
-    let stacks: BTreeSet<String> = (state.stacks().map(|stack| stack.name.to_string()))
+    let stacks: BTreeSet<String> = (state.stacks().map(|stack| stack.name.clone()))
         .chain(runs)
         .chain(rights.list_patterns(Action::Read).map(ToString::to_string))
         .collect();
