@@ -20,8 +20,8 @@ fn read_pages() -> Vec<(PathBuf, String)> {
     let docs = fs::read_dir(root.join("docs")).expect("the manual exists");
     docs.map(|entry| entry.expect("the manual is readable").path())
         .filter(|path| path.extension().is_some_and(|extension| extension == "md"))
-        // This page is generated from the program, and its indented lines are descriptions.
-        .filter(|path| !path.ends_with("commands.md"))
+        // These pages are generated from the programs, and their indented lines are descriptions.
+        .filter(|path| !path.ends_with("commands.md") && !path.ends_with("servers.md"))
         .chain([root.join("README.md")])
         .map(|path| (path.clone(), fs::read_to_string(path).expect("the page is readable")))
         .collect()

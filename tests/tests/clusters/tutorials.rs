@@ -7,6 +7,7 @@ mod installation;
 mod output;
 pub(crate) mod reader;
 mod screen;
+mod server_options;
 
 use reader::Reader;
 use std::{collections::BTreeSet, fs};
