@@ -77,28 +77,3 @@ fn format_item(word: &str) -> Vec<String> {
 fn is_visible(text: &str) -> bool {
     escape_value(text) == text
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_command_looks_as_in_its_file() {
-        for (words, shown) in [
-            (&[][..], "[]"),
-            (&["echo", "a b"], "echo 'a b'"),
-            (&["echo", "a", "b"], "echo a b"),
-            (&["echo", r"a\nb"], r"echo 'a\nb'"),
-            (
-                &["sh", "-c", "if x; then\n  echo \"$A\"\nfi\n"],
-                "- sh\n- -c\n- |\n  if x; then\n    echo \"$A\"\n  fi",
-            ),
-            (&["echo", "a\nb"], "- echo\n- |-\n  a\n  b"),
-            (&["echo", "a \nb"], "- echo\n- \"a \\nb\""),
-            (&["echo", "a\tb", "|"], "- echo\n- \"a\\tb\"\n- \"|\""),
-        ] {
-            let words = Vec::from_iter(words.iter().map(|word| (*word).to_owned()));
-            assert_eq!(format_command(&words).join("\n"), shown);
-        }
-    }
-}

@@ -8,7 +8,7 @@ use wharf_cluster::{
         BackupPolicy, FileKind, FileUse, HealthCheck, HealthTest, Hook, Mode, Mount, MountKind, NetworkUse,
         Order, Port, PortMode, ServiceSpec, StandbyPolicy, VolumeSpec,
     },
-    preview::diff_specs,
+    preview::{diff_specs, list_settings},
 };
 
 /// Returns the differences between a service and the same service after `change`, as users see them.
@@ -270,4 +270,25 @@ fn a_letter_of_another_script_does_not_pass_for_the_latin_one() {
     };
     assert_eq!(describe("admin", "\u{430}dmin"), r"user: admin -> \u{430}dmin");
     assert_eq!(describe("admin", "админ 2"), "user: admin -> админ 2");
+}
+
+#[test]
+fn a_command_looks_as_in_its_file() {
+    for (words, shown) in [
+        (&[][..], "[]"),
+        (&["echo", "a b"], "echo 'a b'"),
+        (&["echo", "a", "b"], "echo a b"),
+        (&["echo", r"a\nb"], r"echo 'a\nb'"),
+        (
+            &["sh", "-c", "if x; then\n  echo \"$A\"\nfi\n"],
+            "- sh\n- -c\n- |\n  if x; then\n    echo \"$A\"\n  fi",
+        ),
+        (&["echo", "a\nb"], "- echo\n- |-\n  a\n  b"),
+        (&["echo", "a \nb"], "- echo\n- \"a \\nb\""),
+        (&["echo", "a\tb", "|"], "- echo\n- \"a\\tb\"\n- \"|\""),
+    ] {
+        let mut spec = ServiceSpec::default();
+        spec.template.container.command = Some(words.iter().map(|word| (*word).to_owned()).collect());
+        assert_eq!(list_settings(&spec)["command"].join("\n"), shown);
+    }
 }
