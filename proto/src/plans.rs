@@ -22,7 +22,7 @@ pub fn describe_unshown_losses(plan: &PlanStackResponse) -> String {
     const MAX_NAMED_EFFECTS: usize = 3;
     let effects = Vec::from_iter(plan.data_effects.iter().filter(|effect| !effect.is_shown_by_file));
     let mut parts = Vec::from_iter(plan.omission.iter().map(|omission| omission.text.clone()));
-    parts.extend(plan.closed_routes.iter().take(MAX_NAMED_EFFECTS).cloned());
+    parts.extend(plan.harms.iter().take(MAX_NAMED_EFFECTS).cloned());
     let named = effects.iter().take(MAX_NAMED_EFFECTS);
     parts.extend(named.map(|effect| format!("{}: {}", effect.service, effect.text)));
     if effects.len() > MAX_NAMED_EFFECTS {

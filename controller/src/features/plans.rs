@@ -13,15 +13,16 @@
 //! * `points`: the restore point of a release, and what a return with the data does
 //! * `unmentioned`: services of inactive profiles, files and variables that are left out, and other projects
 //!   of one name; `protections`: what a service must not lose with them
-//! * `major_versions`: the effect of a new major version of a database; `closed_routes`: sites that go down
+//! * `major_versions`: the effect of a new major version of a database
+//! * `harms`: what needs consent, although it concerns no data
 //! * `notes`: notes that need more than the simulation
 //! * `image_reader`: facts about images; `image_versions`: the builds behind a tag that has moved
 //!
 //! Only an [`ImageReader`] does I/O, so the plans also run without a controller.
 
 mod change;
-mod closed_routes;
 mod effects;
+mod harms;
 mod image_reader;
 mod image_versions;
 pub(crate) mod kept_settings;
@@ -152,10 +153,12 @@ async fn create_plan(
     let stack = spec.name.clone();
     let deleted = effects::describe_deleted_volumes(requester, state, &command);
     let mut data_effects = effects::find_effects(images, state, &command, &stack).await?;
-    if matches!(change, Change::Rollback(_)) {
-        effects::excuse_return(&mut data_effects);
-    }
-    let closed = closed_routes::find_closed_routes(state, &command).await?;
+    // An undo returns to what has run before.
+    let harms = if matches!(change, Change::Rollback(_)) {
+        Vec::new()
+    } else {
+        harms::find_harms(state, requester.rights, &command, &spec).await?
+    };
     let (caller, _waiting) = oneshot::channel::<()>();
     let (copy, rights, now) = (state.clone(), requester.rights.clone(), requester.now);
     let simulated = run_preview(move || -> Result<_, Status> {
@@ -178,6 +181,9 @@ async fn create_plan(
         points::add_to_plan(state, &spec.name, &command, &mut plan);
         let placements = preview.placements.iter().map(|task| (&task.service, task.slot, task.node));
         add_node_effects(state, &spec, placements, &mut data_effects);
+        if matches!(change, Change::Rollback(_)) {
+            effects::excuse_return(&mut data_effects);
+        }
         Ok((plan, data_effects))
     });
     let simulated = simulated
@@ -185,7 +191,7 @@ async fn create_plan(
         .ok_or_else(|| Status::internal("the plan failed; see the logs of the controllers"))?;
     let (mut plan, data_effects) = simulated.map_err(|error| requester.confine_error(state, error))?;
     image_versions::name_builds(images, &moved_tags, &mut plan.changes).await;
-    closed_routes::add_closed_routes(requester.rights, &stack, closed, &mut plan);
+    harms::add_harms(harms, &mut plan);
     effects::add_to_plan(state, requester.rights, &stack, data_effects, omission, &mut plan);
     plan.notes.splice(..0, deleted);
     Ok(plan)

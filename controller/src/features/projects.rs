@@ -14,7 +14,7 @@
 //! * `node_paths`: finds the mounts that remain paths of a node; `source_contents`: finds the files for a
 //!   volume
 //! * `existing_data`, `uploads`: plan and receive the one-time upload of the data in such a path
-//! * `read_only_data`: refuses changes of a read-only path that was uploaded once
+//! * `uploaded_data`: refuses changes of a path that was uploaded once
 //! * `in_place`: uses a directory that is already on a node, instead of uploading it
 //! * `mount_kinds`: decides about the other mounts, and about the mounts of older stacks
 //! * `legacy_mounts`: handles mounts in clusters that cannot store files yet
@@ -29,9 +29,9 @@ mod limits;
 mod mount_kinds;
 mod node_paths;
 mod profiles;
-mod read_only_data;
 mod source_contents;
 mod staging;
+mod uploaded_data;
 mod uploads;
 mod versions;
 

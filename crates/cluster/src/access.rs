@@ -58,7 +58,7 @@ pub(crate) use connections::is_public;
 pub use connections::{Reach, check_connection, suggest_connection_permit};
 pub use containers::check_entry;
 pub(crate) use followed_tags::are_updates_guarded;
-pub use followed_tags::{check_source_images, describe_exposed_images};
+pub use followed_tags::{check_service_images, check_source_images, describe_exposed_images};
 pub(crate) use foreign_volumes::check_foreign_volumes;
 pub(crate) use forward_auth::{find_host, is_of_admin, list_host_names, would_be_asked};
 pub use hidden_names::hide_foreign_names;

@@ -32,7 +32,7 @@ mod writers;
 pub(crate) use containers::find_taken_data;
 pub use containers::{ACCEPT_LOSS_LABEL, list_container_effects};
 pub(crate) use earlier_images::find_started_spec;
-pub use elsewhere::add_node_effects;
+pub use elsewhere::{add_node_effects, may_leave_own_path};
 
 use crate::{
     command::{Command, Envelope},

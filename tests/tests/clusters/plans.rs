@@ -162,7 +162,7 @@ fn no_way_in_moves_the_volume_of_an_image_without_consent() {
 }
 
 #[test]
-fn a_change_of_a_read_only_directory_that_was_uploaded_once_is_refused() {
+fn a_change_of_a_directory_that_was_uploaded_once_is_refused() {
     // With two agents on this machine, no node uses the directory in place.
     let cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::default() });
     let image = import_busybox(&cluster, "1");
@@ -178,7 +178,7 @@ fn a_change_of_a_read_only_directory_that_was_uploaded_once_is_refused() {
     // A new checkout has other times, but the same files.
     cluster.write_file("site/www/index.html", "1");
     let unchanged = cluster.run_line(&apply);
-    assert!(unchanged.contains("Nothing changes") && !unchanged.contains("outdated"), "{unchanged}");
+    assert!(unchanged.contains("Nothing changes") && !unchanged.contains("reaches"), "{unchanged}");
 
     cluster.write_file("site/www/index.html", "2");
     cluster.expect_refusal(&apply, "./www has changed, but was uploaded only once");
@@ -189,6 +189,14 @@ fn a_change_of_a_read_only_directory_that_was_uploaded_once_is_refused() {
     cluster.run_line("volume rm site_dir.www --yes");
     cluster.run_line(&apply);
     assert_eq!(cluster.run_line("exec site/web -- cat /www/index.html"), "2");
+
+    cluster.write_file("site/compose.yaml", &stack.replace(":ro", ""));
+    cluster.run_line(&apply);
+    cluster.write_file("site/www/index.html", "3");
+    cluster.expect_refusal(&apply, "./www has changed, but was uploaded only once");
+    // The local copy of a database may change.
+    cluster.write_file("site/www/PG_VERSION", "17");
+    assert!(join_words(&cluster.run_line(&apply)).contains("No file of this machine reaches it"));
 }
 
 #[test]

@@ -7,21 +7,25 @@ use tonic::Status;
 
 use super::{
     ImageReader,
-    closed_routes::{add_closed_routes, find_closed_routes},
+    harms::{add_harms, find_harms},
     image_reader::read_all,
     major_versions::list_major_upgrades,
     unmentioned::{hides, is_loss, is_worth_naming},
 };
-use crate::{access::Requester, leader::offload::run_decision};
+use crate::{
+    access::Requester,
+    leader::offload::{run_decision, run_preview},
+};
 use wharf_cluster::{
     access::{Action, Rights},
     command::{Command, Impact, Rollback},
     data_effects::{
-        ACCEPT_LOSS_LABEL, DataEffect, DeclaredVolumes, EffectKind, apply_command, list_container_effects,
-        list_data_effects, list_images_to_read,
+        ACCEPT_LOSS_LABEL, DataEffect, DeclaredVolumes, EffectKind, add_node_effects, apply_command,
+        list_container_effects, list_data_effects, list_images_to_read, may_leave_own_path,
     },
     keywords::Keyword,
-    model::{DataId, RUN_STACK, find_volume_owner},
+    model::{DataId, RUN_STACK, StackSpec, find_volume_owner},
+    preview::preview,
     releases::{DataRisk, find_undo_risk, shares_all_data_with_canary},
     state::State,
 };
@@ -89,14 +93,13 @@ pub async fn check_losses(
     match command.find_impact() {
         Impact::Specs(stacks) => {
             for stack in stacks {
-                let effects = find_effects(images, state, command, stack).await?;
+                let mut effects = find_effects(images, state, command, stack).await?;
                 let mut plan = PlanStackResponse::default();
-                add_closed_routes(
-                    requester.rights,
-                    stack,
-                    find_closed_routes(state, command).await?,
-                    &mut plan,
-                );
+                // The other commands only scale, or have passed `check_plan`.
+                if let Command::ApplyStack { spec, .. } = command {
+                    effects = add_placement_effects(state, spec, effects).await?;
+                    add_harms(find_harms(state, requester.rights, command, spec).await?, &mut plan);
+                }
                 add_to_plan(state, requester.rights, stack, effects, omission.take(), &mut plan);
                 check_plan(&plan)?;
             }
@@ -114,6 +117,28 @@ pub async fn check_losses(
         }
         Impact::Starts(_) | Impact::None => Ok(()),
     }
+}
+
+/// Adds the effects that only the nodes of the new tasks show, if one of them can need consent.
+async fn add_placement_effects(
+    state: &State,
+    spec: &StackSpec,
+    mut effects: Vec<DataEffect>,
+) -> Result<Vec<DataEffect>, Status> {
+    if !may_leave_own_path(state, spec) {
+        return Ok(effects);
+    }
+    let (state, spec) = (state.clone(), spec.clone());
+    let simulated = run_preview(move || {
+        // The write reports a rejection.
+        let placements = preview(&state, &spec).unwrap_or_default().placements;
+        let placements = placements.iter().map(|task| (&task.service, task.slot, task.node));
+        add_node_effects(&state, &spec, placements, &mut effects);
+        effects
+    });
+    simulated
+        .await
+        .ok_or_else(|| Status::internal("the check of the data failed; see the logs of the controllers"))
 }
 
 /// Returns whether an undo has to be accepted with its risk. That is not so if the cluster itself would take

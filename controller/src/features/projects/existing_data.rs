@@ -15,8 +15,8 @@ use tonic::Status;
 use super::{
     directories::locate_project,
     mount_kinds::remove_dots,
-    read_only_data::Comparison,
     staging::{OfferedBind, Staging, describe_source_files, format_first_paths, refuse_lost_files},
+    uploaded_data::Comparison,
 };
 use crate::features::volume_jobs::Delivery;
 use wharf_cluster::{
@@ -83,14 +83,14 @@ impl<'a> Staging<'a> {
         let OfferedMount { source, reason, .. } = data;
         let cause = if reason.is_empty() { "it contains a database" } else { reason };
         if volume_has_data {
-            if self.compare_read_only_data(spec, data, volume, cause, left_out.as_deref())?
+            if self.compare_uploaded_data(spec, data, volume, cause, left_out.as_deref())?
                 == Comparison::Unchanged
                 && left_out.is_none()
             {
                 let text = format!("{source} was uploaded once to volume {volume}, because {cause}");
                 self.staged.remind(&offer.service, text, "A change of its files cannot be deployed");
             } else {
-                self.describe_skipped_upload(&offer.service, source, volume, cause, left_out);
+                self.describe_skipped_upload(&offer.service, source, volume, left_out);
             }
             return Ok(());
         }
@@ -125,25 +125,12 @@ impl<'a> Staging<'a> {
         service: &str,
         source: &str,
         volume: &str,
-        cause: &str,
         left_out: Option<String>,
     ) {
-        let has = format!("{source} has its data in volume {volume}");
-        match left_out {
-            Some(paths) => self.staged.remind(
-                service,
-                has,
-                &format!("These parts on this machine do not reach it: {paths}"),
-            ),
-            None => {
-                let text = format!(
-                    "{has}. No file of this machine reaches it, because {cause}. If that is right, move \
-                     this outdated copy out of the project, which leaves the volume as it is. To delete that data instead, with \
-                     all that containers have written, and upload these files, remove the stack, and run: wharf volume rm {volume}"
-                );
-                self.staged.warn_about_data(service, text);
-            }
-        }
+        let skipped = left_out.map_or("No file of this machine reaches it".to_owned(), |paths| {
+            format!("These parts on this machine do not reach it: {paths}")
+        });
+        self.staged.remind(service, format!("{source} has its data in volume {volume}"), &skipped);
     }
 
     /// Has the nodes check the files of a mount for conflicts, if these are new. Unchanged files are checked

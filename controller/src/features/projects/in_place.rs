@@ -324,12 +324,7 @@ impl<'a> Staging<'a> {
         let place = format!("{source} is used in place, in {path} of");
         let Some(node) = node else {
             let fact = format!("{place} this machine, which is a node");
-            if offer.content() == Content::Data {
-                let text = format!("{fact}. Stop all other programs that use its data");
-                self.staged.warn_about_data(service, text);
-            } else {
-                self.staged.remind(service, fact, /* explanation */ "");
-            }
+            self.staged.remind(service, fact, /* explanation */ "");
             return Ok(());
         };
         let fact = format!("{place} {}", state.node_name(node));

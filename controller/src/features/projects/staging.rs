@@ -85,7 +85,7 @@ pub struct StagedProject {
     pub(super) moved_directories: BTreeMap<String, PlannedUpload>,
     /// Paths that are used in place, and that the client has to create.
     pub(super) missing_directories: BTreeSet<String>,
-    /// Read-only sources with data in a volume, whose offers lack a digest.
+    /// Sources with data in a volume, whose offers lack a digest.
     pub(super) undigested_sources: BTreeSet<String>,
     /// Files that may conflict with what containers have written, by source.
     pub(super) deliveries: BTreeMap<String, Delivery>,

@@ -198,31 +198,40 @@ pub fn describe_exposed_images(state: &State, name: &ServiceName, container: &Co
 /// # Errors
 /// When it does.
 pub fn check_source_images(state: &State, stack: &StackSpec) -> Result<(), Refusal> {
+    let mut names = stack.services.keys().map(|name| ServiceName::new(&stack.name, name));
+    names.try_for_each(|name| check_service_images(state, stack, &name))
+}
+
+/// Works as [`check_source_images`], for one service of `stack`.
+///
+/// # Errors
+/// When it gives root to such an image.
+pub fn check_service_images(state: &State, stack: &StackSpec, name: &ServiceName) -> Result<(), Refusal> {
+    let Some(spec) = stack.services.get(&*name.service) else { return Ok(()) };
     if state.find_source_of_preview(&stack.name).is_some() {
         return Ok(());
     }
-    let built = stack.services.values().filter(|spec| spec.rollback_hints.is_built);
-    let built = BTreeSet::from_iter(built.map(|spec| spec.template.container.image.as_str()));
-    for (name, spec) in &stack.services {
-        let (name, container) = (ServiceName::new(&stack.name, name), &spec.template.container);
-        let images = list_new_root_images(state, &name, container).into_iter();
-        for image in images.filter(|image| !built.contains(image)) {
-            let tag = strip_digest(image);
-            for rights in list_account_rights(state) {
-                let Some((owner, push)) = find_unpermitted_push(state, &rights, tag) else { continue };
-                let gains = list_gains(state, &rights, &stack.name, container).join(", ");
-                if gains.is_empty() {
-                    continue;
-                }
-                let apply = CommandLine::wharf(["apply", "-p", &*name.stack]);
-                let permit = CommandLine::wharf(["permit", "add", owner, &push.to_string()]);
-                let deploy = CommandLine::wharf(["source", "deploy", &*name.stack]);
-                return Err(Refusal::new(format!(
-                    "service {name} would run {tag} with {gains}, and users of stack {owner} may have pushed \
-                     that tag; an admin can accept this build in a checkout ({apply}), or all of theirs \
-                     ({permit}); then run: {deploy}"
-                )));
+    let is_built = |image: &str| {
+        let mut specs = stack.services.values();
+        specs.any(|spec| spec.rollback_hints.is_built && spec.template.container.image == image)
+    };
+    let container = &spec.template.container;
+    for image in list_new_root_images(state, name, container).into_iter().filter(|image| !is_built(image)) {
+        let tag = strip_digest(image);
+        for rights in list_account_rights(state) {
+            let Some((owner, push)) = find_unpermitted_push(state, &rights, tag) else { continue };
+            let gains = list_gains(state, &rights, &stack.name, container).join(", ");
+            if gains.is_empty() {
+                continue;
             }
+            let apply = CommandLine::wharf(["apply", "-p", &*name.stack, "--accept-loss"]);
+            let permit = CommandLine::wharf(["permit", "add", owner, &push.to_string()]);
+            let deploy = CommandLine::wharf(["source", "deploy", &*name.stack]);
+            return Err(Refusal::new(format!(
+                "service {name} would run {tag} with {gains}, and users of stack {owner} may have pushed that \
+                 tag; an admin can accept this build in a checkout ({apply}), or all of theirs ({permit}); then \
+                 run: {deploy}"
+            )));
         }
     }
     Ok(())

@@ -114,7 +114,7 @@ fn compare_path<'a>(
             return None;
         }
         if declared.is_none() && !found.is_in_file {
-            return create(EffectKind::UnreadImage { target }, true);
+            return create(EffectKind::UnreadImage { target }, false);
         }
         return find_moved_volume(comparison, past, found);
     }

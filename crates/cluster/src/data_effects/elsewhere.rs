@@ -7,7 +7,7 @@ use super::{
 use crate::model::find_program;
 use crate::{
     ids::NodeId,
-    model::{DataId, DataWriter, ServiceName, Slot, StackSpec, Volume},
+    model::{DataId, DataRecord, DataWriter, ServiceName, Slot, StackSpec, Volume},
     state::State,
 };
 use std::collections::BTreeSet;
@@ -60,6 +60,36 @@ fn starts_empty_instead(
     }
 }
 
+/// Returns whether the first slot of a service has written a path, perhaps under a name that `spec` no longer
+/// has. Further replicas and other services may be meant to have their own directory on another node.
+fn is_own_data(spec: &StackSpec, name: &ServiceName, record: &DataRecord) -> bool {
+    record.list_writers().iter().any(|writer| {
+        let is_gone =
+            writer.service.stack == name.stack && !spec.services.contains_key(&*writer.service.service);
+        writer.slot == Slot::Replica(1) && (writer.service == *name || is_gone)
+    })
+}
+
+/// Returns whether a service of `spec` has no task on the node with its data in an absolute path, as after a
+/// `down` or a rename. Only then can [`add_node_effects`] find an effect that needs consent.
+#[must_use]
+pub fn may_leave_own_path(state: &State, spec: &StackSpec) -> bool {
+    spec.services.iter().filter(|(_, service)| !service.mode.is_global()).any(|(name, service)| {
+        let (name, container) = (ServiceName::new(&spec.name, name), &service.template.container);
+        let has_task_at = |record: &DataRecord| {
+            let mut tasks = state.service_named(&name).into_iter().flat_map(|known| state.tasks_of(known.id));
+            tasks.any(|task| task.is_wanted() && task.node.is_some_and(|node| record.is_on(node)))
+        };
+        container.data_directories().next().is_some()
+            && state.list_data_mounts(&name, container, Slot::Replica(1)).iter().any(|mount| {
+                matches!(mount.data, DataId::Path(_))
+                    && state
+                        .find_data(&mount.data)
+                        .is_some_and(|record| is_own_data(spec, &name, record) && !has_task_at(record))
+            })
+    })
+}
+
 /// Adds the effects that only the nodes of the new tasks show: the same absolute path is other data on
 /// another node. A service then does not write beside the users of that data either.
 pub fn add_node_effects<'a>(
@@ -82,7 +112,8 @@ pub fn add_node_effects<'a>(
             let Some(record) = state.find_data(&mount.data).filter(|_| is_path) else { continue };
             if record.is_used() && !record.is_on(node) && state.may_be_written(&mount.data) {
                 let kind = EffectKind::OtherNode { target: mount.target, node: state.node_name(node).into() };
-                added.insert(DataEffect::new(name, &mount.data, kind));
+                let is_shown_by_file = slot != Slot::Replica(1) || !is_own_data(spec, name, record);
+                added.insert(DataEffect { is_shown_by_file, ..DataEffect::new(name, &mount.data, kind) });
                 separated.insert((name.clone(), mount.data));
             } else {
                 joined.insert((name.clone(), mount.data));

@@ -173,7 +173,8 @@ impl DataEffect {
             ),
             EffectKind::UnreadImage { .. } => format!(
                 "its new image could not be read, so it is unknown whether that finds the data in {target}, which is \
-                 in {data}"
+                 in {data}; try again, or {} there",
+                self.advise_mount(state)
             ),
             EffectKind::AnotherImage { before, after } => describe_images(before, after, &data),
         }

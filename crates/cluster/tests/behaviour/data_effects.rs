@@ -390,7 +390,7 @@ fn no_file_shows_that_an_image_moves_its_volume() {
     assert_eq!(update(&world, bare(), "/data/"), ["db another-image"]);
     assert_eq!(update(&world, bare(), "/other"), ["db volume-moved!"]);
     assert_eq!(update(&world, bare(), ""), ["db volume-moved!"]);
-    assert_eq!(predict(&world, vec![("db", bare())]), ["db unread-image", "db another-image"]);
+    assert_eq!(predict(&world, vec![("db", bare())]), ["db unread-image!", "db another-image"]);
     let following = modify(create_service("db:2", "shop_db_data-1"), |spec| {
         "/other".clone_into(&mut spec.template.container.mounts[0].target);
     });

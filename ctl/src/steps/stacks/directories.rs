@@ -117,7 +117,7 @@ fn choose_copies(
 }
 
 /// Asks for confirmation of all uploads that the plan lists, and then performs them. So a refusal leaves
-/// nothing half done. `spec` gets the digests of the read-only sources among them.
+/// nothing half done. `spec` gets the digests of their sources.
 ///
 /// # Errors
 /// If no node can take the data, the user refuses, or the data cannot be read or stored.

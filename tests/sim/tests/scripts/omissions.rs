@@ -53,6 +53,23 @@ fn a_forgotten_file_takes_no_protection_away() {
 }
 
 #[test]
+fn a_new_constraint_starts_no_service_on_a_node_without_its_directory() {
+    let declare = |name: &str, disk: &str| {
+        let deploy = format!("{{placement: {{constraints: ['node.labels.disk == {disk}']}}}}");
+        format!(
+            "    {name}: {{image: 'app:1', restart: always, volumes: ['/srv/web:/data'], deploy: {deploy}}}\n"
+        )
+    };
+    let file = "file compose.yaml\n  services:\n";
+    let first = format!("label a1 disk=old\nnode a2 disk=new\n{file}{}apply\n", declare("web", "old"));
+    let moved = format!("{first}{WRITE_AND_REMOVE}{file}{}apply", declare("web", "new"));
+    expect_refusal(&moved, "it starts on a2 with other or empty data");
+    // Another service may have its own directory of that name.
+    let both = format!("{}{}", declare("web", "old"), declare("twin", "new"));
+    expect_no_refusal(&format!("{first}write shop/web /data 'order 1'\nwait 10s\n{file}{both}apply"));
+}
+
+#[test]
 fn an_edit_may_take_a_protection_away() {
     let (before, after) =
         (write_project("read_only: true, environment: {A: b}"), write_project("init: true"));

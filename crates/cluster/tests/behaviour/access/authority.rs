@@ -350,7 +350,7 @@ fn a_user_cannot_get_around_the_guard_of_an_admins_source() {
         .clone_into(&mut commit.services.get_mut("web").unwrap().template.container.image);
     // The user may have pushed that build before the source was added.
     let refusal = check_source_images(&world.state, &commit).unwrap_err().0;
-    for command in ["apply -p shop", "permit add shop push:shop/web", "source deploy shop"] {
+    for command in ["apply -p shop --accept-loss", "permit add shop push:shop/web", "source deploy shop"] {
         assert!(refusal.contains(command), "{refusal}");
     }
     let (name, container) = (ServiceName::new("shop", "web"), &commit.services["web"].template.container);

@@ -1,8 +1,7 @@
-//! Refuses changes of a read-only source that was uploaded once, such as a large site in `./www:/www:ro`.
+//! Refuses changes of a source that was uploaded once, such as a large site in `./www:/www`.
 //!
-//! Containers never write to such a source, so the user's files are the original, and their changes are meant
-//! to be deployed. But the volume gets no second upload. The stored project has a digest of the data, which
-//! tells a changed source from an unchanged one.
+//! The user means to deploy these changes, but the volume gets no second upload. The stored project has a
+//! digest of the data, which tells a changed source from an unchanged one. Clients send none of a database.
 
 use std::collections::BTreeMap;
 
@@ -17,14 +16,14 @@ use wharf_units::CommandLine;
 #[derive(PartialEq, Eq)]
 pub(super) enum Comparison {
     Unchanged,
-    /// The source is writable, or one of the two digests is missing.
+    /// One of the two digests is missing, or does not count.
     Unknown,
 }
 
 impl Staging<'_> {
     /// Compares the data of a source with its stored digest. `volume` has its data already. `left_out` names
     /// the data if it is only a part of the source.
-    pub(super) fn compare_read_only_data(
+    pub(super) fn compare_uploaded_data(
         &mut self,
         spec: &v1::StackSpec,
         data: &OfferedMount,
@@ -33,7 +32,8 @@ impl Staging<'_> {
         left_out: Option<&str>,
     ) -> Result<Comparison, Status> {
         let OfferedMount { service, source, digest, .. } = data;
-        if !self.is_read_only(spec, source) {
+        // The other files of such a source arrive, and its data is what programs write.
+        if left_out.is_some() && !self.is_read_only(spec, source) {
             return Ok(Comparison::Unknown);
         }
         if digest.is_empty() {
