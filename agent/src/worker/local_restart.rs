@@ -6,7 +6,7 @@
 //! the end is reported, and the controllers decide.
 
 use wharf_cluster::ids::Timestamp;
-use wharf_cluster::model::{DesiredState, TaskState};
+use wharf_cluster::model::{ContainerSpec, DesiredState, TaskState};
 
 use super::runner::Runner;
 use crate::tasks::next_step::{Observed, ObservedContainer};
@@ -83,7 +83,7 @@ impl Runner {
             return None;
         }
         let is_server = status.exposed_port.is_some()
-            && task.container.as_ref().is_ok_and(|container| container.runs_command_of_image());
+            && task.container.as_ref().is_ok_and(ContainerSpec::runs_command_of_image);
         let was_stopped = status.unhealthy || status.node_trouble || status.hindrances.ended_with_machine;
         if task.runs_once && self.exit.is_some() && !is_server && !was_stopped {
             return None;
