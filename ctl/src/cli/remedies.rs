@@ -91,7 +91,9 @@ fn each_remedy_for_the_client_parses() {
     let mut faults = Vec::new();
     for words in &commands {
         let arguments = words.iter().map(String::as_str).skip_while(|word| *word == "wharf");
-        if let Err(error) = Cli::try_parse_from(std::iter::once("wharf").chain(arguments)) {
+        if let Err(error) = Cli::try_parse_from(std::iter::once("wharf").chain(arguments))
+            && error.kind() != clap::error::ErrorKind::DisplayHelp
+        {
             faults.push(format!("{}\n{error}", words.join(" ")));
         }
     }
