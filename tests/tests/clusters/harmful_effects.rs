@@ -7,7 +7,7 @@ mod clients;
 mod shop;
 mod unattended;
 
-use wharf_tests::{fetch, wait_until};
+use wharf_tests::{fetch, wait_for, wait_until};
 
 use Cell::{Avoided, Closed, Impossible, Refused, RefusedAs, Stopped};
 use Limit::{ChangesOnlyImages, ReadsNoFiles};
@@ -158,7 +158,7 @@ fn expect_refusals(answers: &[String], harm: &str) {
 fn expect_closed_port(shop: &Shop) {
     let node = shop.cluster.agent_host(0);
     let address = format!("{}:5432", node.address);
-    wait_until("the node reaches the database", 120, || fetch(node, &address), Result::is_ok);
+    wait_for("the node reaches the database", 120, || fetch(node, &address).ok());
     assert!(fetch(&shop.cluster.add_host("stranger", 62), &address).is_err());
     shop.wait_for_release();
 }

@@ -481,7 +481,7 @@ fn a_database_in_a_container_gets_no_twin_and_no_earlier_image() {
             [("project", "shop"), ("service", "db"), ("container-number", number), ("oneoff", "False")];
         let labels = labels.map(|(key, value)| (format!("com.docker.compose.{key}"), value.to_owned()));
         modify(create_database(image, "postgres"), |spec| {
-            spec.template.container.labels = labels.clone().into()
+            spec.template.container.labels = labels.into();
         })
     };
     let node = world.node(0);

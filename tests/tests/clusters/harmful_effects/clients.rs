@@ -108,6 +108,7 @@ pub struct DockerApi<'a> {
 impl<'a> DockerApi<'a> {
     /// Also lets a container write to the volume `rows`, and removes that container.
     pub fn connect(shop: &'a Shop) -> Self {
+        shop.cluster.run_ok(&["registry", "set", &shop.cluster.registry_address(), "--cache"]);
         let docker = shop.cluster.docker();
         let image = shop.name_image(Project::default().database);
         docker.run_ok(&["run", "-d", "--name", "first", "-v", "rows:/data", &image]);
