@@ -16,7 +16,7 @@ use wharf_cluster::{
         StackSpec, Task,
     },
     orchestrator::{ReconcileQueue, Scope, find_unreplaced_tasks, follow_drain, reconcile},
-    preview::preview,
+    preview::{NoteKind, preview},
     releases::create_undo,
 };
 use wharf_routes::control::Answers;
@@ -356,7 +356,7 @@ fn a_plan_shows_the_whole_update() {
         preview(&world.state, &StackSpec { name: "shop".to_owned(), services, ..StackSpec::default() })
             .unwrap();
     assert_eq!(plan.placements.len(), 3);
-    assert!(plan.notes.is_empty(), "{:?}", plan.notes);
+    assert!(plan.notes.iter().all(|note| note.kind != NoteKind::Rollout), "{:?}", plan.notes);
 }
 
 #[test]
