@@ -53,6 +53,12 @@ fn the_way_between_two_nodes_follows_from_their_addresses() {
     }
 }
 
+/// Creates the cluster's own record, which stores the private ranges.
+fn found_cluster(cluster: &mut TestCluster) {
+    let (ca_cert, ca_key, tokens) = Default::default();
+    cluster.execute(Command::InitCluster { id: "test".to_owned(), ca_cert, ca_key, tokens });
+}
+
 fn name_site(cluster: &mut TestCluster, node: NodeId, site: &str) {
     let set = [("wharf.site".to_owned(), site.to_owned())].into();
     cluster.execute(Command::SetNodeLabels { node, set, remove: Vec::new() });
@@ -90,6 +96,7 @@ fn take_protections(cluster: &mut TestCluster, node: NodeId) -> Vec<&'static str
 #[test]
 fn only_a_private_range_or_a_vpn_makes_traffic_plain() {
     let (mut cluster, _) = start_cluster(0);
+    found_cluster(&mut cluster);
     let nodes = ["10.0.0.1", "10.0.0.2", "10.0.1.3"].map(|address| add_node(&mut cluster, address, ""));
     for node in nodes {
         cluster.place(node);
@@ -112,6 +119,7 @@ fn only_a_private_range_or_a_vpn_makes_traffic_plain() {
 #[test]
 fn after_an_upgrade_a_pair_switches_once_when_both_ends_have_a_working_tunnel() {
     let (mut cluster, old) = TestCluster::new(4);
+    found_cluster(&mut cluster);
     cluster.execute(Command::RaiseLevel { to: Level::NINTH });
     apply_stack(&mut cluster, NetworkSpec::default());
     for (number, node) in (1..).zip(&old) {
