@@ -1,5 +1,6 @@
 //! Metrics of the whole cluster for Prometheus. Each controller serves them, and collects them only when it
-//! is asked.
+//! is asked. Agents send only numbers: the controller adds names and labels, and leaves out what the reader
+//! may not see.
 //!
 //! * `http`: the port, and who may read it; `api`: collects from the other controllers and from the agents
 //! * `nodes`, `services`, `controllers`, `proxies`, `problems`: the series of these objects

@@ -1,6 +1,7 @@
 //! Makes the *plan* of a change: what it would do, and what its user should know first.
 //!
-//! Every way to change a service's settings ends in `create_plan`, so a new note or check belongs there.
+//! Every plan comes from `create_plan`, so a new note belongs there. A plan enforces nothing, and some
+//! changes have none. So a refusal belongs to the checks that `Command::find_impact` selects.
 //!
 //! ```text
 //! wharf apply, plan and update; the console; Git sources     plan_stack ──┐

@@ -1,4 +1,25 @@
 //! Tasks: attempts to run a service's container.
+//!
+//! A task only moves forward, and may skip states (`TaskState::may_become`). A final state never changes: a
+//! restart is a new task in the same slot.
+//!
+//! ```text
+//!  the leader chooses a node      the agent prepares the container     the process runs
+//!  new --> pending --> assigned --> accepted --> preparing --> ready --> starting --> running
+//!                                   |                                                       |
+//!                                   +---------------------------+---------------------------+
+//!                                                               |  it can end at each step
+//!                  +-------------+--------------+---------------+---------------+
+//!                  v             v              v               v               v
+//!               complete       failed        rejected        shutdown        orphaned
+//! ```
+//!
+//! A `ready` task waits until its desired state is `running`. A `starting` task waits for its health check.
+//!
+//! * The orchestrators set `new`, the desired state, and whether the task is lost.
+//! * The scheduler sets `pending` and `assigned`.
+//! * The reaper, or the removal of a node, sets `orphaned` and deletes the record.
+//! * The agent sets all other states, and the phase of a standalone container.
 
 use super::{
     Allocation, ContainerPhase, ContainerSpec, ContainerState, PublishedPort, is_default, keywords::Keyword,
