@@ -22,7 +22,7 @@ PLAN = ROOT / "tests/shards.toml"
 PASSES = ROOT / "tests/shards.tsv"
 
 # No test depends on the text of these files, so a change of them keeps the passes.
-UNTESTED = {"ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md", str(PASSES.relative_to(ROOT))}
+UNTESTED = {"ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md", "tests/README.md", str(PASSES.relative_to(ROOT))}
 
 MAX_CORE_CLUSTER_TESTS = 45
 # Variables that begin like this change what the tests do, or how long they take, except for the harmless ones.
