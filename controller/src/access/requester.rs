@@ -12,11 +12,10 @@ use wharf_cluster::{
         Rights, SocketUpdate, assign_socket_account, check_authorship, hide_foreign_names, record_author,
     },
     command::Command,
-    exposure::check_firewalls,
     handlers::{check_command, check_quotas},
     ids::Timestamp,
     model::{NetworkSpec, ServiceName, ServiceSpec},
-    preview::check_taken_ports,
+    preview::{check_firewalls, check_taken_ports},
     routing::needs_ingress,
     state::State,
 };

@@ -1,15 +1,8 @@
-//! Decides who may connect to the published ports of a service that names no clients, and tells users which
-//! ports are open to whom.
-
-mod databases;
-mod firewalls;
-
-pub use databases::PUBLISHER_LABEL;
-pub use firewalls::check_firewalls;
+//! Finds the published ports that lead to databases, and tells users which ports are open to whom.
 
 use crate::model::{
-    ALLOW_LABEL, AddressRange, AllowedSources, Port, PortMode, PortRange, Protocol, ServiceSpec, Subnet,
-    ipv6_of, keywords::Keyword,
+    ALLOW_LABEL, AddressRange, AllowedSources, ContainerSpec, Port, PortMode, PortRange, Protocol,
+    ServiceSpec, Subnet, ipv6_of, keywords::Keyword,
 };
 use std::{collections::BTreeSet, fmt, net::IpAddr};
 
@@ -37,6 +30,42 @@ const DATABASES: [u16; 16] = [
 /// Returns whether a port of a container is the usual one of a database or cache.
 pub(crate) fn is_database_port(port: u16) -> bool {
     DATABASES.contains(&port)
+}
+
+impl Port {
+    /// Returns whether the port is published at a loopback address, which no other machine reaches.
+    pub(crate) fn is_loopback(&self) -> bool {
+        let address = self.host_ip.as_deref().and_then(|address| address.parse::<IpAddr>().ok());
+        address.is_some_and(|address| address.is_loopback())
+    }
+
+    /// Returns whether the port lets other machines reach the usual port of a database.
+    fn exposes_database(&self) -> bool {
+        self.protocol == Protocol::Tcp && is_database_port(self.target) && !self.is_loopback()
+    }
+}
+
+/// Returns the ports of a container that are published, and are the usual ones of databases.
+pub(crate) fn list_database_ports(container: &ContainerSpec) -> BTreeSet<u16> {
+    container.ports.iter().filter(|port| port.exposes_database()).map(|port| port.target).collect()
+}
+
+impl ServiceSpec {
+    /// Returns the ports for which nothing but a firewall says who may connect.
+    pub(crate) fn list_unlimited_ports(&self) -> Vec<&Port> {
+        let ports = self.template.container.ports.iter().filter(|_| self.allowed_sources.is_empty());
+        ports.filter(|port| !port.is_loopback() && !port.exposes_database()).collect()
+    }
+
+    /// Returns the published database ports of the container, unless the service names its clients.
+    #[must_use]
+    pub fn list_unlimited_database_ports(&self) -> BTreeSet<u16> {
+        if self.allowed_sources.is_empty() {
+            list_database_ports(&self.template.container)
+        } else {
+            BTreeSet::new()
+        }
+    }
 }
 
 /// Published port, or consecutive ports with the same settings.

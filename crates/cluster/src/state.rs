@@ -58,6 +58,7 @@ mod own_nodes;
 mod points;
 mod pre_start;
 mod priorities;
+mod private_ports;
 pub(crate) mod projects;
 pub(crate) mod proxy;
 mod queries;

@@ -155,7 +155,7 @@ impl SourceRule {
     }
 }
 
-/// Rules for the published ports of a service. Without any rule, the defaults in [`crate::exposure`] apply.
+/// Rules for the published ports of a service. Without any rule, only those of databases are limited.
 /// Otherwise, a port is closed unless a rule opens it, so that a port which is added without its rule is not
 /// exposed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

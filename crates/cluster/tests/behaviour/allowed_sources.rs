@@ -7,12 +7,13 @@ use crate::world::{
 use std::collections::{BTreeMap, BTreeSet};
 use wharf_cluster::{
     command::Command,
-    exposure::{Exposure, check_firewalls, list_exposures, list_opened_ports, warn_of_allowed_containers},
+    exposure::{Exposure, list_exposures, list_opened_ports, warn_of_allowed_containers},
     level::Level,
     model::{
         ALLOW_LABEL, AllowedSources, ClosedPorts, NodeDescription, Port, PortMode, PortRange, Protocol,
         ServiceName, ServiceSpec, SourceRule,
     },
+    preview::check_firewalls,
 };
 
 fn allow(source: &str) -> AllowedSources {

@@ -1,14 +1,11 @@
 //! Opens the published ports of databases only to the cluster's machines, until their service names its
 //! clients. The rules for that are derived and never stored, so they follow the machines.
 
-use super::is_database_port;
+use super::State;
 use crate::{
+    exposure::list_database_ports,
     level::Level,
-    model::{
-        AddressRange, AllowedSources, ContainerSpec, Port, PortRange, Protocol, Service, ServiceName,
-        ServiceSpec, SourceRule,
-    },
-    state::State,
+    model::{AddressRange, AllowedSources, PortRange, Service, ServiceName, ServiceSpec, SourceRule},
 };
 use std::{
     borrow::Cow,
@@ -18,40 +15,11 @@ use std::{
 
 /// Label of a service with the address of the client of Docker's API that has published its database. That
 /// client may connect, too.
-pub const PUBLISHER_LABEL: &str = "wharf.published-by";
+const PUBLISHER_LABEL: &str = "wharf.published-by";
 
 /// Largest number of addresses of machines in the rules. With the rules for the other ports, they stay within
 /// the size that agents accept.
 const MAX_MACHINE_ADDRESSES: usize = 90;
-
-impl Port {
-    /// Returns whether the port is published at a loopback address, which no other machine reaches.
-    pub(super) fn is_loopback(&self) -> bool {
-        let address = self.host_ip.as_deref().and_then(|address| address.parse::<IpAddr>().ok());
-        address.is_some_and(|address| address.is_loopback())
-    }
-
-    /// Returns whether the port lets other machines reach the usual port of a database.
-    pub(super) fn exposes_database(&self) -> bool {
-        self.protocol == Protocol::Tcp && is_database_port(self.target) && !self.is_loopback()
-    }
-}
-
-fn list_database_ports(container: &ContainerSpec) -> BTreeSet<u16> {
-    container.ports.iter().filter(|port| port.exposes_database()).map(|port| port.target).collect()
-}
-
-impl ServiceSpec {
-    /// Returns the published database ports of the container, unless the service names its clients.
-    #[must_use]
-    pub fn list_unlimited_database_ports(&self) -> BTreeSet<u16> {
-        if self.allowed_sources.is_empty() {
-            list_database_ports(&self.template.container)
-        } else {
-            BTreeSet::new()
-        }
-    }
-}
 
 impl State {
     /// Returns whether the cluster closes the ports of databases. It does when its upgrade is finished.
@@ -134,7 +102,7 @@ impl State {
         let ports = &spec.template.container.ports;
         if spec.run.is_some()
             && ports.iter().all(|port| port.published.is_none() || port.is_loopback())
-            && !super::firewalls::list_unlimited_ports(spec).is_empty()
+            && !spec.list_unlimited_ports().is_empty()
             && self.nodes().any(|node| !node.description.closed_ports.is_empty())
         {
             let mut sources = self.list_machine_addresses();

@@ -34,12 +34,6 @@ pub fn check_firewalls(state: &State, command: &Command) -> Result<(), Rejection
     }
 }
 
-/// Returns the ports for which nothing but a firewall says who may connect.
-pub(super) fn list_unlimited_ports(spec: &ServiceSpec) -> Vec<&Port> {
-    let ports = spec.template.container.ports.iter().filter(|_| spec.allowed_sources.is_empty());
-    ports.filter(|port| !port.is_loopback() && !port.exposes_database()).collect()
-}
-
 /// Checks the new ports of a service. `chosen` is the node of its only task, if that is known.
 fn check_service(
     state: &State,
@@ -47,7 +41,7 @@ fn check_service(
     wanted: &ServiceSpec,
     chosen: Option<NodeId>,
 ) -> Result<(), Rejection> {
-    let ports = list_unlimited_ports(wanted);
+    let ports = wanted.list_unlimited_ports();
     if ports.is_empty() || state.is_being_adopted(&name.stack) {
         return Ok(());
     }
@@ -79,7 +73,7 @@ fn closes(node: &Node, port: &Port) -> bool {
 /// Returns whether the stack of the service `name` has opened a port already.
 fn is_open(state: &State, name: &ServiceName, port: &Port) -> bool {
     state.services_of(&name.stack).filter(|service| !service.removing).any(|service| {
-        list_unlimited_ports(&service.spec).into_iter().any(|known| {
+        service.spec.list_unlimited_ports().into_iter().any(|known| {
             let has_same_number = match port.published {
                 Some(_) => known.published == port.published,
                 // A service keeps the number that the cluster has chosen.
