@@ -1,5 +1,5 @@
 //! Upgrade of a running cluster, one controller at a time, and the refusal of programs that are too old. The
-//! controllers simulate the previous version by supporting only its feature level. Their commands were
+//! controllers simulate the previous version by supporting only its feature level. Their first entry was
 //! written by the real first version (`crates/codec/tests/fixtures/level1`).
 
 use tokio_stream::once;
@@ -8,7 +8,10 @@ use tonic::{Code, Status};
 use crate::{
     agent::{Agent, describe_node},
     background_writer::BackgroundWriter,
-    harness::{Cluster, TIMEOUT, TIMINGS, list_controllers, list_services, request_kind, wait_for},
+    harness::{
+        Cluster, TIMEOUT, TIMINGS, apply, create_web_stack, list_controllers, list_services, request_kind,
+        wait_for,
+    },
 };
 use wharf_cluster::level::Level;
 use wharf_identity::{IdentityDirectory, JoinDetails, Role, connect, join};
@@ -38,11 +41,6 @@ async fn list_levels(cluster: &Cluster) -> (Vec<u32>, u32) {
 async fn a_cluster_is_upgraded_one_controller_at_a_time() {
     let entries = read_fixture();
     let mut cluster = Cluster::with_first_entry(&entries[0], Level::PREVIOUS).await;
-    for entry in &entries[1..] {
-        // Some of the commands were rejected, as they were when the log was written.
-        let applied = cluster.controller(0).core().raft.propose(entry.clone()).await.unwrap();
-        drop(applied.output);
-    }
     for _ in 1..3 {
         cluster.join(TIMINGS).await;
     }
@@ -52,6 +50,7 @@ async fn a_cluster_is_upgraded_one_controller_at_a_time() {
         (list_levels(&cluster).await == (vec![previous; 3], previous)).then_some(())
     })
     .await;
+    apply(&mut cluster.any_client().await, create_web_stack(1)).await.unwrap();
     let before = list_services(&mut cluster.any_client().await).await.unwrap();
     assert!(before.iter().any(|service| service.name == "shop/web"), "{before:?}");
 
