@@ -50,8 +50,8 @@ pub fn find_plain_traffic(state: &State, node: NodeId) -> Option<Problem> {
     let remedies = vec![
         advise("To check the machines and their firewalls:", &["doctor", "--all"]),
         advise(
-            "If nobody else can read their network, declare its addresses private. For the details:",
-            &["network", "pool", "--help"],
+            "If nobody else can read their network, append all private ranges to this command:",
+            &["network", "pool", "--private"],
         ),
     ];
     let title = format!("Traffic of node {} is not encrypted", node.name);

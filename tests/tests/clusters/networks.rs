@@ -81,13 +81,13 @@ fn services_are_reachable_by_name_and_published_port() {
         String::is_empty,
     );
     for index in 0..3 {
-        // The names of links to containers start with `wh`, as does the name of the node's bridge `wharf0`,
-        // which remains.
+        // The names of links to containers start with `wh`, as do `wharf0` and `wharf-wg`, the node's bridge
+        // and its WireGuard device, which remain.
         wait_until(
             "no link is left",
             30,
             || list_links(&cluster, index),
-            |text| !text.contains(": wh") || text.lines().filter(|line| line.contains(": wh")).count() == 1,
+            |text| text.lines().all(|line| !line.contains(": wh") || line.contains(": wharf")),
         );
     }
 }
