@@ -102,10 +102,12 @@ fn networks_leave_nothing() {
     run_round(2, 2);
     // The other test checks cgroups. The path `/none` contains none.
     let list_resources = || [0, 1].map(|agent| NodeResources::of(&cluster, agent, "/none"));
-    let has_one_link =
-        |node: &NodeResources| node.links.iter().filter(|link| link.starts_with("wh")).count() == 1;
-    let before = wait_until("only the link of the remaining network exists", 30, list_resources, |all| {
-        all.iter().all(has_one_link)
+    // The node's bridge and its WireGuard device begin with `wharf`.
+    let has_no_container_link = |node: &NodeResources| {
+        node.links.iter().all(|link| !link.starts_with("wh") || link.starts_with("wharf"))
+    };
+    let before = wait_until("only the links of the remaining network exist", 30, list_resources, |all| {
+        all.iter().all(has_no_container_link)
     });
     let mut started = 0;
     while started < minimum {
