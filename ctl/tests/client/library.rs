@@ -74,7 +74,11 @@ fn errors_name_the_step_that_has_failed() {
 
     cluster.script.on_next_write(|objects| {
         let failed = ["t1", "t2", "t3"].map(|id| task("shop/web.1", id, "failed", "exit code 1"));
-        objects.send_replace(failed.into_iter().chain([service("shop/web", 0, 1)]).collect());
+        let mut failing = service("shop/web", 0, 1);
+        let Some(object::Object::Service(found)) = &mut failing.object else { panic!("it is a service") };
+        found.verdict.get_or_insert_default().repeated_failures =
+            ["t1", "t2", "t3"].map(str::to_owned).into();
+        objects.send_replace(failed.into_iter().chain([failing]).collect());
     });
     let Err(ApplyError::Rollout(error)) = deploy(&cluster, parse("{web: {image: web}}")) else {
         panic!("the tasks fail")
