@@ -14,7 +14,7 @@
 //!   proxies
 //! * `versions`: the ports of the tasks that an update has not replaced yet; `drain`: their time to finish
 //! * `updates`: what a plan says about updates that would fail requests; `closures`: the working routes that
-//!   a change would close
+//!   a change would close; `plain_routes`: those that no tunnel encrypts
 //! * `console`: the route of the console's host name; [`addresses`]: the DNS records of host names
 //! * [`certificates`]: the certificates that routes need; `notes`: what a plan says about routes
 //! * `legacy`: what older feature levels lack
@@ -32,6 +32,7 @@ mod helpers;
 mod legacy;
 mod middlewares;
 mod notes;
+mod plain_routes;
 mod ports;
 mod reach;
 mod shadows;
@@ -42,6 +43,7 @@ pub use crate::state::{list_declaring_services, read_declarations};
 pub use closures::{ClosedRoute, list_closed_routes};
 pub use drain::{find_drain_time, find_network_owner, must_hold_requests};
 pub(crate) use notes::create_notes;
+pub use plain_routes::{find_exposed_path, has_plain_route, list_task_nodes};
 pub use ports::{PortOwner, runs_proxy};
 pub(crate) use ports::{is_traefik, publishes_port};
 pub use reach::needs_ingress;

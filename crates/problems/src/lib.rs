@@ -98,7 +98,7 @@ pub use missing_data::find_missing_data_problem;
 pub use notices::list_notices;
 pub use open_databases::find_open_database_problem;
 pub use past::{MAX_PAST_PROBLEMS, PastProblems};
-pub use plain_traffic::find_plain_traffic;
+pub use plain_traffic::{find_plain_route, find_plain_traffic};
 pub use points::{explain_point, find_long_migration, find_return_problem, is_excused_by_point};
 pub use problem::{Work, find_logged_task, may_read, may_read_details, select_problems, split_consequences};
 pub use programs::list_needed_programs;

@@ -127,6 +127,30 @@ fn traffic_is_encrypted_unless_the_network_is_private() {
 }
 
 #[test]
+fn a_route_outside_of_the_tunnels_is_refused_or_a_problem() {
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::default() });
+    let stack = format!(
+        "name: home
+services:
+  web:
+    {{image: {}, command: [/bin/hello, '8123'], init: true, network_mode: host,
+     x-wharf-route: 'http://home.test:8123',
+     deploy: {{placement: {{constraints: [node.hostname == a2]}}, update_config: {{monitor: 1s}}}}}}
+",
+        import_hello(&cluster, "1")
+    );
+    let apply = format!("apply --yes -f {}", cluster.write_file("home.yaml", &stack));
+    cluster.expect_refusal(&apply, "from a1 to a2 in plain text");
+    cluster.run_line(&format!("{apply} --accept-loss"));
+    assert!(is_readable(&cluster, 0, "home.test", 80));
+    cluster.run_line(&apply);
+    let has_problem = |text: &String| text.contains("route-unencrypted:home/web");
+    wait_until("the route is a problem", 60, || cluster.read_status(""), has_problem);
+    cluster.run_line("network pool --private 10.88.0.0/24");
+    wait_until("the problem ends", 60, || cluster.read_status(""), |text| !has_problem(text));
+}
+
+#[test]
 fn after_an_upgrade_each_pair_switches_when_its_tunnel_works_and_never_returns() {
     let controller_args = vec!["--max-level=9".to_owned()];
     let mut cluster = Cluster::start_with(Options { controllers: 1, controller_args, ..Options::default() });
