@@ -12,6 +12,7 @@ use crate::{
     ids::NodeId,
     level::Level,
     model::{AddressRange, Node, NodeState},
+    planted_bugs::{self, Bug},
     state::State,
 };
 use std::{
@@ -72,6 +73,8 @@ pub fn choose_protection(state: &State, a: &Node, b: &Node) -> Protection {
     } else if state.level() < Level::ENCRYPTION_WITHIN_SITE
         || (a.description.is_in_vpn && b.description.is_in_vpn)
         || (is_declared_private(ranges, a) && is_declared_private(ranges, b))
+        || (planted_bugs::is_active(Bug::OnePrivateEndSuffices)
+            && (is_declared_private(ranges, a) || is_declared_private(ranges, b)))
     {
         Protection::Private
     } else if a.plain_peers.contains(&b.id) {

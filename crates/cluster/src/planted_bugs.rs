@@ -145,6 +145,20 @@ pub enum Bug {
     ServiceEventsIgnored,
     /// The last problem of an object stays in the list when its cause is gone.
     ProblemsKept,
+    /// Only one node of a pair records that their traffic is still plain.
+    PlainPeerOneSided,
+    /// A pair is plain if one of its nodes is in a private range.
+    OnePrivateEndSuffices,
+    /// A pair switches to its encrypted tunnel when one direction has worked.
+    OneDirectionSuffices,
+    /// A pair stays plain although its encrypted tunnel works.
+    PairNeverSwitches,
+    /// An upgrade closes the published ports of databases.
+    OpenPortsForgotten,
+    /// A new database is as open as one from before the upgrade.
+    NewPortsInherited,
+    /// An agent with an older disk gets the session of its node.
+    DiskStampIgnored,
 }
 
 #[cfg(feature = "planted-bugs")]

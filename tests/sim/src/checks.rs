@@ -127,6 +127,11 @@ pub enum Check {
     ProblemMissed,
     /// A problem is listed or reported although everything works.
     FalseAlarm,
+    /// The nodes of a pair disagree on its protection, send plain packets without a reason, or rely on an
+    /// untried tunnel.
+    WrongProtection,
+    /// An upgrade closed a port, or a new database is open to everybody although its file does not say so.
+    WrongExposure,
     /// A replica lost entries that it had acknowledged.
     LogLost,
     /// A replica stopped because of an error.
@@ -180,6 +185,8 @@ impl fmt::Display for Check {
             Check::PlanWrong => "a plan was wrong",
             Check::ProblemMissed => "a problem is not listed",
             Check::FalseAlarm => "a false alarm",
+            Check::WrongProtection => "the traffic between two nodes has the wrong protection",
+            Check::WrongExposure => "a port is open to the wrong clients",
             Check::LogLost => "a replica lost its log",
             Check::ReplicaStopped => "a replica stopped by itself",
             Check::Panic => "a panic",

@@ -194,5 +194,6 @@ pub mod standbys;
 mod support;
 #[cfg(test)]
 mod tests;
+pub mod upgrade;
 #[cfg(test)]
 mod ways_in;

@@ -37,6 +37,9 @@ impl State {
     /// Calls `edit` for both nodes of each pair, with the node and the id of the other one.
     fn change_pairs(&mut self, node: NodeId, peers: &[NodeId], edit: impl Fn(&mut Node, NodeId)) {
         for (own, other) in peers.iter().flat_map(|peer| [(node, *peer), (*peer, node)]) {
+            if own != node && planted_bugs::is_active(Bug::PlainPeerOneSided) {
+                continue;
+            }
             if let Some(own) = get_mut(&mut self.nodes, &own) {
                 edit(own, other);
             }

@@ -30,6 +30,7 @@ use wharf_sim::{
         run_task_move_scenario,
         sources::run_source_scenario,
         standbys::run_standby_scenario,
+        upgrade::run_upgrade_scenario,
     },
     time::{MILLI, SECOND},
     trace::TraceMode,
@@ -168,6 +169,10 @@ fn run_points(seed: u64) -> Option<Violation> {
     run_point_scenario(seed).err()
 }
 
+fn run_upgrade(seed: u64) -> Option<Violation> {
+    run_upgrade_scenario(seed).err()
+}
+
 /// Defines a test for each `name: Bug => Check "symptom", simulation;`. The symptom is optional, and tells
 /// the rules of one check apart.
 macro_rules! test_bugs {
@@ -281,6 +286,17 @@ test_bugs! {
         |seed| run_planned_changes(seed).err();
     a_drain_that_never_ends_is_found: DrainNeverEnds => DrainUnfinished,
         |seed| run_planned_changes(seed).err();
+
+    // Encryption, ports and stamps across an upgrade
+    a_pair_that_disagrees_is_found: PlainPeerOneSided => WrongProtection "disagree", run_upgrade;
+    a_plain_pair_outside_of_the_ranges_is_found: OnePrivateEndSuffices => WrongProtection "outside of",
+        run_upgrade;
+    a_switch_to_an_untried_tunnel_is_found: OneDirectionSuffices => WrongProtection "switch before",
+        run_upgrade;
+    a_pair_that_stays_plain_is_found: PairNeverSwitches => NotConverged "never switch", run_upgrade;
+    a_port_that_an_upgrade_closes_is_found: OpenPortsForgotten => WrongExposure "was closed", run_upgrade;
+    a_new_open_database_is_found: NewPortsInherited => WrongExposure "was opened", run_upgrade;
+    an_admitted_older_copy_is_found: DiskStampIgnored => DataLost "an older copy", run_upgrade;
 
     // What users are told
     a_wrong_plan_is_found: UpdateUnplanned => PlanWrong, run_release(Defect::None, has_fixed_replicas);

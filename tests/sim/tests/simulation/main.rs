@@ -16,6 +16,7 @@ use wharf_sim::{
         planned::run_planned_changes,
         points::run_point_scenario,
         sources::run_source_scenario,
+        upgrade::run_upgrade_scenario,
     },
     stats::Stats,
     time::MILLI,
@@ -107,6 +108,15 @@ fn scaling_rebalancing_and_displacing_come_to_rest() {
 fn planned_changes_keep_their_budgets_and_drains_end() {
     let failures = Vec::from_iter(list_seeds(24, Share::All).into_iter().filter_map(|seed| {
         let violation = run_planned_changes(seed).err()?;
+        Some(format!("seed {seed}: {}: {}", violation.check, violation.detail))
+    }));
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+#[test]
+fn upgrades_encrypt_each_pair_and_neither_close_nor_open_a_port() {
+    let failures = Vec::from_iter(list_seeds(12, Share::Third).into_iter().filter_map(|seed| {
+        let violation = run_upgrade_scenario(seed).err()?;
         Some(format!("seed {seed}: {}: {}", violation.check, violation.detail))
     }));
     assert!(failures.is_empty(), "{}", failures.join("\n"));

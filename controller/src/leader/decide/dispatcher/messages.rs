@@ -147,7 +147,9 @@ impl DispatcherState {
         let current = self.sessions.get(&node);
         // A copy has old data, so it stays out while the node's own agent is away, too.
         let copy = describe_copy(&hello.process, &description);
-        if known.has_refused(&copy) || known.has_newer_disk_than(&description) {
+        let is_older =
+            known.has_newer_disk_than(&description) && !planted_bugs::is_active(Bug::DiskStampIgnored);
+        if known.has_refused(&copy) || is_older {
             self.duplicate_agents.record_copy(known, copy);
             self.duplicate_agents.record_refusal(node, hello.process, &description, now);
             return Err(SessionRefusal::Duplicate(known.name.clone()));

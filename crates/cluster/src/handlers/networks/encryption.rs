@@ -10,6 +10,7 @@ use crate::{
     level::Level,
     model::{AddressRange, AuditEntry, Node},
     peer_paths::{Protection, choose_protection, is_declared_private},
+    planted_bugs::{self, Bug},
     state::{Rejection, State},
 };
 use std::net::Ipv4Addr;
@@ -64,9 +65,12 @@ pub(in crate::handlers) fn switch_pairs(
     is_ready: impl Fn(&Node) -> bool,
 ) -> Option<Event> {
     let agrees = |peer: &Node| {
-        peer.plain_peers.contains(&node) && peer.description.working_tunnels.contains(&node) && is_ready(peer)
+        let has_reported = peer.description.working_tunnels.contains(&node)
+            || planted_bugs::is_active(Bug::OneDirectionSuffices);
+        peer.plain_peers.contains(&node) && has_reported && is_ready(peer)
     };
     let peers = working_tunnels.iter().copied().filter(|id| state.node(*id).is_some_and(|peer| agrees(peer)));
     let peers = Vec::from_iter(peers);
-    (!peers.is_empty()).then_some(Event::PlainPeersRemoved { node, peers })
+    let switches = !peers.is_empty() && !planted_bugs::is_active(Bug::PairNeverSwitches);
+    switches.then_some(Event::PlainPeersRemoved { node, peers })
 }

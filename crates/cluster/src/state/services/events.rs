@@ -9,6 +9,7 @@ use crate::{
         KEPT_PARAMETER_RUNS, Rollout, RolloutState, Service, ServiceName, ServiceSpec, Stack,
         TemplateVersion, VolumeSpec,
     },
+    planted_bugs::{self, Bug},
     state::{
         ReconcileQueue, State,
         domain::{Domain, advance_next_id, change, get_mut},
@@ -203,7 +204,9 @@ fn create_service(state: &mut State, id: ServiceId, name: &ServiceName, spec: &A
     state.add_declared_ports(id, spec);
     let mut service = new_service(id, name.clone(), spec, state.now);
     service.change = change_records::record_creation(state, name, spec);
-    if state.has_private_ports() && state.is_being_adopted(&name.stack) {
+    if state.has_private_ports()
+        && (state.is_being_adopted(&name.stack) || planted_bugs::is_active(Bug::NewPortsInherited))
+    {
         service.inherited_ports = spec.list_unlimited_database_ports();
     }
     state.index_image_volumes(&mut service);
@@ -515,6 +518,9 @@ impl State {
 
     /// Keeps the ports of databases open that an earlier version has published.
     pub(in crate::state) fn record_inherited_ports(&mut self) {
+        if planted_bugs::is_active(Bug::OpenPortsForgotten) {
+            return;
+        }
         let ports = self.services().map(|service| (service.id, service.spec.list_unlimited_database_ports()));
         for (id, ports) in Vec::from_iter(ports.filter(|(_, ports)| !ports.is_empty())) {
             change(&mut self.services, &id, |service| service.inherited_ports = ports);
