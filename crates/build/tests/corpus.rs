@@ -489,7 +489,7 @@ fn escaped_escape_character_does_not_continue_the_line() {
 
 #[test]
 fn excessive_input_is_rejected() {
-    assert!(create_graph(&format!("FROM a\n{}", "#".repeat(2 << 20))).unwrap_err().contains("at most"));
+    assert!(create_graph(&format!("FROM a\n{}", "#".repeat(2 << 20))).unwrap_err().contains("longer than"));
     assert!(
         create_graph(&format!("FROM a\n{}", "RUN x\n".repeat(20_000))).unwrap_err().contains("instructions")
     );
