@@ -12,6 +12,7 @@ use wharf_cluster::{
         Rights, SocketUpdate, assign_socket_account, check_authorship, hide_foreign_names, record_author,
     },
     command::Command,
+    data_effects::check_started_databases,
     handlers::{check_command, check_quotas},
     ids::Timestamp,
     model::{NetworkSpec, ServiceName, ServiceSpec},
@@ -41,6 +42,7 @@ impl Requester<'_> {
     /// it opens a port that a firewall does not admit.
     pub fn check(&self, state: &State, command: &Command) -> Result<(), Status> {
         check_command(state, self.rights, command)
+            .and_then(|()| check_started_databases(state, command))
             .and_then(|()| check_authorship(state, self.rights, command))
             .and_then(|()| check_quotas(state, command))
             .map_err(refuse)?;

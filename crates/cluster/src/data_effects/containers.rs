@@ -5,7 +5,11 @@
 
 use super::{DataEffect, EffectKind, earlier_images::compare_versions};
 use crate::{
+    access::Refusal,
+    command::Command,
     databases::{find_major_upgrade, runs_database_server},
+    event::Event,
+    handlers::derive_events,
     ids::NodeId,
     model::{
         ContainerSpec, DataId, DataMount, DesiredState, RUN_STACK, Service, ServiceName, ServiceSpec, Slot,
@@ -58,8 +62,34 @@ fn accepts_loss(spec: &ServiceSpec) -> bool {
     labels.iter().any(|labels| labels.get(ACCEPT_LOSS_LABEL).is_some_and(|value| value == "true"))
 }
 
-/// Returns a volume of a stopped service on which a single container runs the same database server.
-pub(crate) fn find_taken_data(state: &State, service: &Service) -> Option<DataId> {
+/// Checks that no stopped service which a command starts becomes the second server of a database.
+///
+/// # Errors
+/// If a single container runs the same server on its data.
+pub fn check_started_databases(state: &State, command: &Command) -> Result<(), Refusal> {
+    let stacks = command.find_impact().list_stacks();
+    if stacks.into_iter().all(|stack| state.list_stopped_services(stack).next().is_none()) {
+        return Ok(());
+    }
+    let events = derive_events(state, command).unwrap_or_default();
+    let after = state.with_events(&events);
+    for event in &events {
+        if let Event::ServiceSwitched { id, stop: None } = event
+            && let Some(service) = after.service(*id)
+            && let Some(data) = find_taken_data(&after, service)
+        {
+            return Err(Refusal::new(format!(
+                "{} cannot start, because a single container runs the same database on {data}, and two \
+                 servers would damage it; stop that container first",
+                service.name
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Returns a volume of a service on which a single container runs the same database server.
+fn find_taken_data(state: &State, service: &Service) -> Option<DataId> {
     let mounts = state.list_data_mounts(&service.name, &service.spec.template.container, Slot::Replica(1));
     let mut written = mounts.into_iter().filter(|mount| mount.is_writable).map(|mount| mount.data);
     written.find(|data| find_twin_container(state, service, data).is_some())

@@ -5,7 +5,6 @@ use super::derive_events;
 use crate::{
     access::{Refusal, Rights, User, check_foreign_volumes, check_late_permits, check_usage},
     command::Command,
-    data_effects::find_taken_data,
     event::Event,
     model::Service,
     state::State,
@@ -26,13 +25,14 @@ pub(crate) fn check_as_authors(state: &State, service: &Service, command: &Comma
 /// into a volume that the users of another stack can read.
 pub fn check_command(state: &State, rights: &Rights, command: &Command) -> Result<(), Refusal> {
     command.find_handler().check(User { state, rights })?;
-    check_starts(state, rights, command)?;
+    if !rights.is_admin() {
+        check_starts(state, command)?;
+    }
     check_foreign_volumes(state, command)
 }
 
-/// Checks that no stopped service which a command starts uses a permit that has been taken back, or
-/// becomes the second server on the data of a database.
-fn check_starts(state: &State, rights: &Rights, command: &Command) -> Result<(), Refusal> {
+/// Checks that no stopped service which a command starts uses a permit that has been taken back.
+fn check_starts(state: &State, command: &Command) -> Result<(), Refusal> {
     let stacks = command.find_impact().list_stacks();
     if stacks.into_iter().all(|stack| state.list_stopped_services(stack).next().is_none()) {
         return Ok(());
@@ -44,16 +44,7 @@ fn check_starts(state: &State, rights: &Rights, command: &Command) -> Result<(),
         if let Event::ServiceSwitched { id, stop: None } = event
             && let Some(service) = after.service(*id)
         {
-            if !rights.is_admin() {
-                check_late_permits(&after, service)?;
-            }
-            if let Some(data) = find_taken_data(&after, service) {
-                return Err(Refusal::new(format!(
-                    "{} cannot start, because a single container runs the same database on {data}, and two \
-                     servers would damage it; stop that container first",
-                    service.name
-                )));
-            }
+            check_late_permits(&after, service)?;
         }
     }
     Ok(())

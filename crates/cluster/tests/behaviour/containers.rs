@@ -10,10 +10,11 @@ use crate::{
 };
 use std::{net::Ipv4Addr, sync::Arc};
 use wharf_cluster::{
-    access::Rights,
     command::{Command, TaskReport},
-    data_effects::{ACCEPT_LOSS_LABEL, DeclaredVolumes, list_container_effects, predict_data_effects},
-    handlers::check_command,
+    data_effects::{
+        ACCEPT_LOSS_LABEL, DeclaredVolumes, check_started_databases, list_container_effects,
+        predict_data_effects,
+    },
     ids::{NodeId, ServiceId},
     model::{
         Availability, ContainerPhase, ContainerState, DataFinding, EndpointMode, Exit, Lifecycle,
@@ -434,8 +435,8 @@ fn a_network_can_be_removed_while_its_containers_are_stopped() {
     world.recreate_replica();
 }
 
-/// Returns a container with the data of a database, as Docker's API creates it: the spec has only the id of its
-/// image.
+/// Returns a container with the data of a database, as Docker's API creates it: the spec has only the id of
+/// its image.
 fn create_database(image: &str, command: &str) -> ServiceSpec {
     create_container(|spec| {
         let container = &mut spec.template.container;
@@ -520,8 +521,8 @@ fn a_stopped_database_does_not_start_beside_a_container_on_its_data() {
     let id = create(&mut world, "repair", spec, node);
 
     set_phase(&mut world, id, ContainerPhase::Running, None);
-    let refusal = check_command(&world.state, &Rights::ADMIN, &switch(Switch::Start)).unwrap_err();
+    let refusal = check_started_databases(&world.state, &switch(Switch::Start)).unwrap_err();
     assert!(refusal.0.contains("stop that container first"), "{refusal:?}");
     set_phase(&mut world, id, ContainerPhase::Exited, Some(0));
-    check_command(&world.state, &Rights::ADMIN, &switch(Switch::Start)).unwrap();
+    check_started_databases(&world.state, &switch(Switch::Start)).unwrap();
 }
