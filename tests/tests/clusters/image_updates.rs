@@ -171,7 +171,8 @@ fn a_failed_update_of_a_database_names_its_point_or_its_backup_before_the_earlie
     cluster.run_line("exec shop/db touch /data/rows");
     // The node reports a first write after some seconds.
     let image = format!("{}/busybox", cluster.registry_address());
-    let edited = cluster.write_file("edited.yaml", &stack.replace("/db:1.0-ls9", "/busybox:bad"));
+    let edited = stack.replace("/db:1.0-ls9", "/busybox:bad").replace(r#"follow: "^1", "#, "");
+    let edited = cluster.write_file("edited.yaml", &edited);
     let plan = || cluster.read_json(&["plan", "-f", &edited]);
     wait_until("the update would take a point", 120, plan, |plan| !plan["point"].is_null());
 
