@@ -120,7 +120,15 @@ fn a_stack_returns_with_its_data() {
     // A failed migration returns by itself, and loses nothing.
     let writer = wiki.start_writer();
     let (_, output) = cluster.run_err(&Vec::from_iter(wiki.format_apply(2, "5s").split(' ')));
-    expect_parts(&output, &["is rolled back", "the migration has failed", "no confirmed write is lost"]);
+    expect_parts(
+        &output,
+        &[
+            "a restore point keeps wiki_rows, wiki_uploads",
+            "is rolled back",
+            "the migration has failed",
+            "no confirmed write is lost",
+        ],
+    );
     writer.check(|| wiki.read_rows());
     drop(writer);
     wiki.expect_first_version();
@@ -159,8 +167,7 @@ fn a_stack_returns_with_its_data() {
     cluster.wait_for_exit("status wiki", 0, &[]);
 
     let update = format!("update wiki/app --image {} --yes --no-restore-point", wiki.images[3]);
-    cluster.run_line(&update);
-    cluster.expect_refusal("rollout undo wiki --with-data --yes", "restore point");
+    expect_parts(&cluster.run_line(&update), &["no restore point for wiki_rows, wiki_uploads"]);
     assert_eq!(wiki.read("/etc/version"), "4\n");
 }
 

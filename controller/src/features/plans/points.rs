@@ -1,10 +1,11 @@
-//! Says in a plan which data gets no restore point and why, and what a return with the data does.
+//! Says in a plan which data gets a restore point, which gets none and why, and what a return with the data
+//! does.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use wharf_cluster::{
     command::Command,
-    model::{DataId, Gap, Progress, ReleaseOutcome, RestorePoint},
+    model::{DataId, Gap, PointStep, Progress, ReleaseOutcome, RestorePoint},
     releases::points::{ReturnPlan, can_back_up, preview_point},
     state::State,
 };
@@ -33,27 +34,35 @@ pub(super) fn add_to_plan(state: &State, stack: &str, command: &Command, plan: &
         is_return: point.restores.is_some(),
         gap_warnings: Vec::new(),
     };
-    if !planned.is_return
-        && let Some(text) = describe_gaps(state, &point)
-    {
-        planned.gap_warnings.push(text.clone());
-        plan.notes.push(PlannedNote::warning(NoteKind::Data, stack, text));
+    if !planned.is_return {
+        let text = describe_update(state, &point, &planned.data);
+        if point.gaps.is_empty() {
+            plan.notes.push(PlannedNote::note(NoteKind::Rollout, stack, text));
+        } else {
+            planned.gap_warnings.push(text.clone());
+            plan.notes.push(PlannedNote::warning(NoteKind::Data, stack, text));
+        }
     }
     plan.point = Some(planned);
 }
 
-/// Returns one line on the data that an update cannot take back, unless the user has chosen that.
-fn describe_gaps(state: &State, point: &RestorePoint) -> Option<String> {
+/// Returns the plan's one line on the point of an update.
+fn describe_update(state: &State, point: &RestorePoint, data: &[String]) -> String {
+    let mut parts = Vec::new();
+    if point.step != PointStep::Skipped {
+        parts.push(format!("a restore point keeps {}", name_data(data)));
+    }
+    let limits =
+        BTreeSet::from_iter(point.list_own_data().filter_map(|own| Some((&own.data, own.size_limit?))));
+    parts.extend(limits.iter().map(|(data, limit)| format!("{data} only up to {}", format_bytes(*limit))));
     let mut gaps: BTreeMap<String, Vec<&DataId>> = BTreeMap::new();
     for (data, gap) in &point.gaps {
-        if let Some(reason) = explain_gap(state, data, *gap) {
-            gaps.entry(reason).or_default().push(data);
-        }
+        gaps.entry(explain_gap(state, data, *gap)).or_default().push(data);
     }
-    let parts = Vec::from_iter(gaps.into_iter().map(|(reason, data)| {
+    parts.extend(gaps.into_iter().map(|(reason, data)| {
         format!("no restore point for {}, because {reason}", name_data(&to_names(data.into_iter())))
     }));
-    (!parts.is_empty()).then(|| parts.join("; "))
+    parts.join("; ")
 }
 
 fn name_gap(gap: Gap) -> &'static str {
@@ -69,14 +78,15 @@ fn name_gap(gap: Gap) -> &'static str {
     }
 }
 
-/// Returns words that follow "because", or `None` for a gap that the user has asked for.
-fn explain_gap(state: &State, data: &DataId, gap: Gap) -> Option<String> {
-    Some(match gap {
-        Gap::Declined | Gap::Excluded => return None,
+/// Returns words that follow "because".
+fn explain_gap(state: &State, data: &DataId, gap: Gap) -> String {
+    match gap {
+        Gap::Declined => "the update is to go without one".to_owned(),
         Gap::ForeignStorage => "a plugin or another file system has it".to_owned(),
         Gap::OldAgent(node) => format!("the agent of node {} is too old", state.node_name(node)),
         Gap::NodeDown(node) => format!("node {} is down", state.node_name(node)),
         Gap::Missing => "no node has it".to_owned(),
+        Gap::Excluded => "it has x-wharf-restore-point: false".to_owned(),
         Gap::NoEarlierRelease => {
             let remedy = match data {
                 DataId::Volume(name) => format!("to keep a copy first: wharf volume snapshot {name}"),
@@ -87,7 +97,7 @@ fn explain_gap(state: &State, data: &DataId, gap: Gap) -> Option<String> {
         Gap::TooLarge(limit) => {
             format!("it has more than {} or too many files, or cannot be copied", format_bytes(limit))
         }
-    })
+    }
 }
 
 /// Returns a warning if a stack returns to the data that a failed or undone release has left.
