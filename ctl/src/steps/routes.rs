@@ -36,17 +36,10 @@ pub(crate) async fn print_stack_routes(client: &Client, stack: &str) -> Result<(
         print_line(&format!("  {service:width$}  {}", escape_value(url)))?;
     }
     let certificates = fetch_certificates(client).await.unwrap_or_default().certificates;
-    let used =
-        || certificates.iter().filter(|certificate| certificate.stacks.iter().any(|name| name == stack));
-    if used().any(|certificate| certificate.issuer == "acme" && certificate.state != "valid") {
+    let mut used =
+        certificates.iter().filter(|certificate| certificate.stacks.iter().any(|name| name == stack));
+    if used.any(|certificate| certificate.issuer == "acme" && certificate.state != "valid") {
         print_line("Not all certificates are there yet; to follow them: wharf get certificates")?;
-    }
-    if used().any(|certificate| certificate.issuer == "cluster")
-        && urls.iter().any(|(_, url)| url.starts_with("https:"))
-    {
-        print_line(
-            "Internal names have certificates of the cluster; to trust them: wharf certificate authority",
-        )?;
     }
     Ok(())
 }

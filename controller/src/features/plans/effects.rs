@@ -198,7 +198,7 @@ pub fn check_plan(plan: &PlanStackResponse) -> Result<(), Status> {
     }
     Err(refuse_loss(
         &describe_unshown_losses(plan),
-        "give --accept-loss to the command apply, update or scale, and upgrade the client if it lacks that option",
+        "give --accept-loss to the command apply, update or scale",
     ))
 }
 
@@ -252,7 +252,13 @@ pub(super) fn add_to_plan(
     for effect in effects {
         let service =
             if effect.service.service.is_empty() { stack.to_owned() } else { effect.service.to_string() };
-        let text = effect.describe(state, &is_readable);
+        let mut text = effect.describe(state, &is_readable);
+        let is_earlier_image =
+            matches!(effect.kind, EffectKind::AnotherImage { .. }) && !effect.is_shown_by_file;
+        if is_earlier_image && stack != RUN_STACK {
+            text =
+                format!("{text}; to go back with the earlier data: wharf rollout undo {stack} --with-data");
+        }
         let is_shown_by_file =
             effect.is_shown_by_file && !omission.as_ref().is_some_and(|omission| hides(omission, &effect));
         let severity =

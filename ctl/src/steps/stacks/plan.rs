@@ -11,7 +11,7 @@ use std::io::{IsTerminal, Write as _, stderr, stdout};
 use wharf_compose::Project;
 use wharf_proto::{
     plan_text::format_plan,
-    plans::has_changes,
+    plans::{describe_unshown_losses, has_changes},
     v1::{PlanIntent, PlanStackResponse, PlannedNote, Service, StackSpec},
 };
 use wharf_units::text::clean_message_line;
@@ -39,10 +39,10 @@ pub(crate) fn add_choices(
 /// If the plan has a loss that its files do not show, and the user has not accepted it.
 pub(crate) fn check_losses(plan: &PlanStackResponse, accepts_loss: bool) -> Result<()> {
     if plan.has_unshown_loss && !accepts_loss {
-        return Err(Failure::failed(
-            "nothing was changed, because of the loss that the first warnings name; follow their advice, or accept \
-             the loss with --accept-loss",
-        ));
+        let losses = describe_unshown_losses(plan);
+        return Err(Failure::failed(format!(
+            "nothing was changed: {losses}. To accept this loss, add --accept-loss"
+        )));
     }
     Ok(())
 }
