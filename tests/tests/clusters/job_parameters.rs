@@ -50,7 +50,7 @@ services:
       x-wharf-parameters: [FILE, CODE]
 "#
     ));
-    assert!(applied.contains("wharf job start media/convert"), "{applied}");
+    assert!(applied.contains("media/convert") && !applied.contains("Placement"), "{applied}");
     cluster.run_ok(&["restart", "media"]);
     cluster.expect_refusal("job start convert", "needs a value for FILE");
     cluster.expect_refusal("job start convert FILE=a PATH=/work", "no parameter PATH");

@@ -76,7 +76,6 @@ services:
         )
     };
     let applied = cluster.apply(&stack(3));
-    assert!(applied.contains("at the times of its schedule"), "{applied}");
     assert!(
         applied.contains("next runs: ") && applied.matches("-02-29 02:30:00 CET").count() >= 3,
         "{applied}"

@@ -53,7 +53,7 @@ fn a_forgotten_file_takes_no_protection_away() {
 }
 
 #[test]
-fn a_new_constraint_starts_no_service_on_a_node_without_its_directory() {
+fn no_renamed_service_starts_on_a_node_without_its_directory() {
     let declare = |name: &str, disk: &str| {
         let deploy = format!("{{placement: {{constraints: ['node.labels.disk == {disk}']}}}}");
         format!(
@@ -62,7 +62,7 @@ fn a_new_constraint_starts_no_service_on_a_node_without_its_directory() {
     };
     let file = "file compose.yaml\n  services:\n";
     let first = format!("label a1 disk=old\nnode a2 disk=new\n{file}{}apply\n", declare("web", "old"));
-    let moved = format!("{first}{WRITE_AND_REMOVE}{file}{}apply", declare("web", "new"));
+    let moved = format!("{first}{WRITE_AND_REMOVE}{file}{}apply", declare("site", "new"));
     expect_refusal(&moved, "it starts on a2 with other or empty data");
     // Another service may have its own directory of that name.
     let both = format!("{}{}", declare("web", "old"), declare("twin", "new"));

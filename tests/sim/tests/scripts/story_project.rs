@@ -172,16 +172,22 @@ impl Project {
     /// with a stack in which it mounts the data at `location`.
     pub fn format_split(&self, location: &Location) -> String {
         let (stack, tag, path) = (&self.stack, self.format_tag(), self.format_path());
-        let (source, declaration) = match &location.storage {
-            Storage::Volume(name) => ("kept".to_owned(), format!("kept: {{external: true, name: {name}}}")),
-            _ => (location.path.display().to_string(), String::new()),
+        let (mount, declaration) = match &location.storage {
+            Storage::Volume(name) => {
+                // The copy of a project's directory has its files one level down.
+                let part =
+                    if self.kind == StorageKind::Project { ", volume: {subpath: content}" } else { "" };
+                let mount = format!("{{type: volume, source: kept, target: '{path}'{part}}}");
+                (mount, format!("kept: {{external: true, name: {name}}}"))
+            }
+            _ => (format!("'{}:{path}'", location.path.display()), String::new()),
         };
         let files = [
             "file web.yaml".to_owned(),
             format!("  {{name: {stack}, services: {{web: {{image: 'web:good', restart: always}}}}}}"),
             "file data.yaml".to_owned(),
             format!("  name: {stack}-data"),
-            format!("  services: {{db: {{image: '{tag}', restart: always, volumes: ['{source}:{path}']}}}}"),
+            format!("  services: {{db: {{image: '{tag}', restart: always, volumes: [{mount}]}}}}"),
             format!("  volumes: {{{declaration}}}"),
         ];
         files.join("\n") + "\n"
