@@ -77,7 +77,10 @@ pub fn list_mounts(state: &State, task: &Task, image: &Image) -> Vec<MountPoint>
         let (storage, path) = match &mount.kind {
             MountKind::Bind { source, .. } => (Storage::Host, source.as_str()),
             MountKind::Volume { name: Some(name), subpath, .. } => {
-                (Storage::Volume(name.clone()), subpath.as_deref().unwrap_or_default())
+                // This disk has the copy of a project's directory at the root of its volume.
+                let is_copy = state.volume(name).is_some_and(|volume| volume.spec.is_directory());
+                let subpath = subpath.as_deref().filter(|path| !(is_copy && *path == "content"));
+                (Storage::Volume(name.clone()), subpath.unwrap_or_default())
             }
             MountKind::Directory(found) => (Storage::Volume(found.volume.clone()), found.subpath.as_str()),
             MountKind::Project { source, .. } => (Storage::Project, source.as_str()),
