@@ -39,6 +39,18 @@ const QUERIES: [&str; 31] = [
     "context ls",
 ];
 
+/// Fields that the present programs omit on purpose. The changelog names each of them.
+const REMOVED_FIELDS: [&str; 8] = [
+    ".services.db.deploy.restart_policy",
+    ".services.orders.deploy.restart_policy",
+    ": .amendments.completing_services ",
+    ": .builds_to_keep ",
+    ": .images_to_keep ",
+    ": .new_images ",
+    ".dismissal.action ",
+    ".remedies[].action ",
+];
+
 /// Commands that fail, each for another reason.
 const MISTAKES: [&str; 6] = [
     "get services shop/missing",
@@ -67,6 +79,7 @@ pub fn list_facts(cluster: &Cluster, file: &str) -> BTreeSet<String> {
         let (code, _) = cluster.run_err(&Vec::from_iter(mistake.split(' ')));
         facts.insert(format!("wharf {mistake}: exit code {code}"));
     }
+    facts.retain(|fact| !REMOVED_FIELDS.iter().any(|field| fact.contains(field)));
     facts
 }
 
