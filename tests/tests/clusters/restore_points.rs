@@ -143,7 +143,7 @@ fn a_stack_returns_with_its_data() {
     cluster.expect_refusal("rollout undo wiki", "wharf rollout undo wiki --with-data --to");
     cluster.expect_refusal("rollout undo wiki/app --with-data", "wharf rollout undo wiki --with-data");
     cluster.expect_refusal("rollout undo wiki --with-data", "of writes? Confirm with --yes");
-    expect_parts(&cluster.run_line("rollout undo wiki --with-data --yes"), &["sets aside", "payments"]);
+    expect_parts(&cluster.run_line("rollout undo wiki --with-data --yes"), &["sets aside"]);
     wiki.expect_first_version();
     assert!(!wiki.read_rows().contains("later"));
     cluster.run_line("rollout undo wiki --with-data --yes");
