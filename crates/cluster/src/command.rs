@@ -73,9 +73,9 @@ pub enum Command {
         /// Time when the new secret expires; `None` means never.
         expires: Option<Timestamp>,
     },
-    /// Sets the cluster's time back, and with it all recorded times that are later. (Since feature level 7.)
+    /// Sets the cluster's time back, and with it all recorded times that are later.
     SetTimeBack { from: Timestamp, to: Timestamp },
-    /// Ends the silence of a restored cluster, because its original is gone. (Since feature level 8.)
+    /// Ends the silence of a restored cluster, because its original is gone.
     ActivateCluster,
     /// Assigns an id to a controller that joins. A membership change then adds it to the Raft group.
     AddController {
@@ -104,7 +104,7 @@ pub enum Command {
         to: Level,
     },
 
-    /// Creates or replaces an account, a group, a permit, a quota or a provider. (Since feature level 5.)
+    /// Creates or replaces an account, a group, a permit, a quota or a provider.
     StoreAccess {
         name: String,
         value: Box<AccessValue>,
@@ -112,25 +112,25 @@ pub enum Command {
         expected_version: u64,
     },
     /// Removes a record that `StoreAccess` has created. Accounts leave a removed group, and the accounts of a
-    /// removed provider are removed, too. (Since feature level 5.)
+    /// removed provider are removed, too.
     RemoveAccess { kind: AccessKind, name: String },
 
-    /// Adds entries to the audit log that belong to no command. (Since feature level 5.)
+    /// Adds entries to the audit log that belong to no command.
     RecordAudit { entries: Vec<AuditEntry> },
-    /// Sets the server that gets the entries of the audit log. (Since feature level 5.)
+    /// Sets the server that gets the entries of the audit log.
     SetAuditServer {
         /// New settings; `None` ends the sending.
         server: Option<AuditServer>,
     },
-    /// Records up to which entry a server has accepted the audit log. (Since feature level 5.)
+    /// Records up to which entry a server has accepted the audit log.
     ConfirmAuditDelivery {
         /// URL of the server. The command is ignored if the cluster has another URL now.
         url: String,
         sequence: u64,
     },
-    /// Changes a notification channel, its queued notifications, or a silence. (Since feature level 6.)
+    /// Changes a notification channel, its queued notifications, or a silence.
     Notify { change: crate::model::NotifyChange },
-    /// Records that an identity has a certificate. (Since feature level 5.)
+    /// Records that an identity has a certificate.
     RecordCertificate {
         role: HolderRole,
         id: String,
@@ -139,15 +139,15 @@ pub enum Command {
         /// Hash of the newest authority that the holder has stored, if it has named one.
         authority: Option<String>,
     },
-    /// Refuses all certificates of an admin's or a registry's identity from now on. (Since feature level 5.)
+    /// Refuses all certificates of an admin's or a registry's identity from now on.
     RevokeCertificate { role: HolderRole, id: String },
-    /// Starts a rotation of the certificate authority, and replaces the join tokens. (Since feature level 5.)
+    /// Starts a rotation of the certificate authority, and replaces the join tokens.
     StartRotation {
         authority: NewAuthority,
         /// New secrets of the join tokens.
         tokens: BTreeMap<JoinRole, String>,
     },
-    /// Ends the trust in the old authority. (Since feature level 5.)
+    /// Ends the trust in the old authority.
     FinishRotation {
         /// True if it ends although some holders have no certificate of the new authority.
         force: bool,
@@ -159,17 +159,17 @@ pub enum Command {
         /// Version that the stack must have (0: it must not exist); `None` accepts any version.
         expected_version: Option<u64>,
     },
-    /// Changes a source, or deploys one of its commits. (Since feature level 6.)
+    /// Changes a source, or deploys one of its commits.
     Source { change: SourceChange },
     /// Removes a stack and its services.
     RemoveStack { stack: String },
     /// Also lets nodes delete the data that the stack's replicas have outside of volumes. The client removes
-    /// the volumes afterwards. (Since feature level 9.)
+    /// the volumes afterwards.
     RemoveStackWithData { stack: String },
     /// Removes one service of a stack.
     RemoveService {
         service: ServiceName,
-        /// True if its anonymous volumes are removed too. (Since feature level 4.)
+        /// True if its anonymous volumes are removed too.
         #[serde(default, skip_serializing_if = "is_default")]
         volumes: bool,
     },
@@ -177,18 +177,18 @@ pub enum Command {
     ScaleServices { replicas: Vec<(ServiceName, u32)> },
     /// Replaces every task of a service, or starts a scheduled job. Replaced secrets and configs take effect.
     RestartService { service: ServiceName },
-    /// Replaces every task of some services of a stack, in one release. (Since feature level 10.)
+    /// Replaces every task of some services of a stack, in one release.
     RestartServices { stack: String, services: BTreeSet<String> },
-    /// Stops or starts services of a stack; all of them if none is named. (Since feature level 9.)
+    /// Stops or starts services of a stack; all of them if none is named.
     SwitchServices { stack: String, services: Vec<String>, switch: crate::model::Switch },
-    /// Takes releases of a stack back, as the leader has planned it. (Since feature level 8.)
+    /// Takes releases of a stack back, as the leader has planned it.
     RollBack { rollback: Box<Rollback> },
-    /// Proposed by the leader: news of the restore point with this name. (Since feature level 9.)
+    /// Proposed by the leader: news of the restore point with this name.
     AdvancePoint { stack: String, point: String, news: PointNews },
-    /// Proposed by orchestrators: the progress of services in their releases. (Since feature level 8.)
+    /// Proposed by orchestrators: the progress of services in their releases.
     ReportProgress { stack: String, reports: Vec<ProgressReport> },
     /// Proposed by the leader: a service has failed, and its release is not rolled back. The command is
-    /// ignored unless the service has this version. (Since feature level 8.)
+    /// ignored unless the service has this version.
     FailRelease {
         service: ServiceId,
         version: u64,
@@ -196,7 +196,7 @@ pub enum Command {
         message: String,
         /// True if the service's rollout stops.
         pauses: bool,
-        /// True if no earlier version has worked. (Since feature level 9.)
+        /// True if no earlier version has worked.
         #[serde(default, skip_serializing_if = "is_default")]
         lacks_earlier_version: bool,
     },
@@ -206,25 +206,25 @@ pub enum Command {
         /// Template version to return to; `None` means the previous one.
         to: Option<u64>,
     },
-    /// Lets an update continue after its canary. (Since feature level 6.)
+    /// Lets an update continue after its canary.
     PromoteRollout { service: ServiceName },
     /// Proposed by the leader: what the canary of a service has shown. The command is ignored unless the
-    /// service has this version, and its canary still runs. (Since feature level 6.)
+    /// service has this version, and its canary still runs.
     JudgeCanary {
         service: ServiceId,
         version: u64,
         verdict: crate::model::CanaryVerdict,
         message: Arc<str>,
-        /// Rollback that follows a failure. (Since feature level 8.)
+        /// Rollback that follows a failure.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         rollback: Option<Box<Rollback>>,
     },
 
     /// Proposed by the leader: the result of a check for new images, or of the backup before an update. The
-    /// command is ignored unless the service has this version. (Since feature level 6.)
+    /// command is ignored unless the service has this version.
     RecordImageNews { service: ServiceId, version: u64, news: crate::model::ImageCheckResult },
-    /// Proposed by the leader: a new image for a service that has this version. (Since feature level 6.) The
-    /// `companions` are other services, with versions, that get the image too. (Since feature level 7.)
+    /// Proposed by the leader: a new image for a service that has this version. The
+    /// `companions` are other services, with versions, that get the image too.
     UpdateImage {
         service: ServiceId,
         version: u64,
@@ -232,21 +232,21 @@ pub enum Command {
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         companions: Vec<(ServiceId, u64)>,
     },
-    /// Sets which labels of other tools make services follow new images. (Since feature level 6.)
+    /// Sets which labels of other tools make services follow new images.
     SetImageLabels { labels: crate::model::ImageLabels },
 
-    /// Stores a session of the web console, or a one-time link that creates one. (Since feature level 6.)
+    /// Stores a session of the web console, or a one-time link that creates one.
     OpenConsoleSession {
         session: crate::model::ConsoleSession,
         /// Hash of the link that is used up. The command is rejected if there is no such link.
         link: Option<String>,
     },
-    /// Ends a browser's session of the web console. (Since feature level 6.)
+    /// Ends a browser's session of the web console.
     CloseConsoleSession { hash: String },
-    /// Stores, advances or ends what admins take over from Docker. (Since feature level 9.)
+    /// Stores, advances or ends what admins take over from Docker.
     ChangeAdoptions { change: AdoptionChange },
 
-    /// Creates a service for a single task, and the task. (Since feature level 3.)
+    /// Creates a service for a single task, and the task.
     Run {
         /// Name of the service within the stack `run`, which contains all runs.
         name: String,
@@ -256,9 +256,9 @@ pub enum Command {
         /// A standalone container needs a node that can run it, and stays there.
         node: Option<NodeId>,
     },
-    /// Changes the name of a standalone container. (Since feature level 4.)
+    /// Changes the name of a standalone container.
     RenameContainer { service: ServiceId, name: String },
-    /// Creates or changes one service, without the rest of its stack. (Since feature level 4.)
+    /// Creates or changes one service, without the rest of its stack.
     ApplyService {
         service: ServiceName,
         spec: Arc<ServiceSpec>,
@@ -281,11 +281,11 @@ pub enum Command {
         /// True if the content may replace that of an existing secret or config, which is else an error.
         replace: bool,
     },
-    /// Replaces the labels of a secret or config that no stack declares. (Since feature level 4.)
+    /// Replaces the labels of a secret or config that no stack declares.
     LabelFile { kind: FileKind, name: String, labels: BTreeMap<String, String> },
     /// Removes an unused secret or config.
     RemoveFile { kind: FileKind, name: String },
-    /// Stores chunks and listings of files for a stack that is about to be applied. (Since feature level 6.)
+    /// Stores chunks and listings of files for a stack that is about to be applied.
     StoreProjectContents {
         stack: String,
         /// Contents by id.
@@ -305,37 +305,37 @@ pub enum Command {
         force: bool,
     },
     /// Works as `RemoveVolume`, but nodes keep the data for a while if they can. The name is then free at
-    /// once. (Since feature level 9.)
+    /// once.
     DeleteVolume { name: String, force: bool },
-    /// Makes the deleted volume `id` the volume `name`. (Since feature level 9.)
+    /// Makes the deleted volume `id` the volume `name`.
     UndeleteVolume { id: u64, name: String },
-    /// Erases the data of a deleted volume. (Since feature level 9.)
+    /// Erases the data of a deleted volume.
     EraseVolume { id: u64 },
-    /// Records all deleted volumes of a node; `None` if its agent keeps none. (Since feature level 9.)
+    /// Records all deleted volumes of a node; `None` if its agent keeps none.
     ReportDeletedVolumes { node: NodeId, volumes: Option<Vec<crate::model::DeletedVolumeReport>> },
-    /// Deletes a node's data under the name of a volume that is on another node. (Since feature level 4.)
+    /// Deletes a node's data under the name of a volume that is on another node.
     RemoveVolumeCopy { name: String, node: NodeId },
     /// Sets the node of a volume. This is necessary when several nodes have data under the name of the
-    /// volume, or when a node that may have its data is not connected. (Since feature level 4.)
+    /// volume, or when a node that may have its data is not connected.
     UseVolume { name: String, node: NodeId },
-    /// Accepts what a node has at an absolute path whose data is missing. (Since feature level 9.)
+    /// Accepts what a node has at an absolute path whose data is missing.
     AcceptPath { path: String, node: NodeId },
-    /// Hides a notice. (Since feature level 9.)
+    /// Hides a notice.
     DismissNotice { id: crate::model::NoticeId },
     /// Records that a client's build of a service has failed, or without a service that all its builds were
-    /// successful. (Since feature level 9.)
+    /// successful.
     ReportBuild { stack: String, failed_service: Option<String>, details: String },
-    /// Records all copies of volumes that a node has, by volume. (Since feature level 8.)
+    /// Records all copies of volumes that a node has, by volume.
     ReportVolumeCopies {
         node: NodeId,
         copies: std::collections::BTreeMap<std::sync::Arc<str>, Vec<crate::model::VolumeCopy>>,
     },
-    /// Assigns a volume to a node that has made one of its snapshots the data. (Since feature level 8.)
+    /// Assigns a volume to a node that has made one of its snapshots the data.
     SwitchVolume { name: String, node: NodeId },
     /// Starts the move of a volume: stops the tasks that use it, and lets none start until the move has
-    /// ended. (Since feature level 4.)
+    /// ended.
     MoveVolume { name: String, to: NodeId },
-    /// Ends the move of a volume. (Since feature level 4.)
+    /// Ends the move of a volume.
     EndVolumeMove {
         name: String,
         /// Number of the move. A move with another number is not changed.
@@ -344,9 +344,8 @@ pub enum Command {
         complete: bool,
     },
     /// Starts the move of a running task and its volumes to another node. The task keeps running on its node.
-    /// (Since feature level 5.)
     MoveTask { task: TaskId, to: NodeId },
-    /// Ends the move of a task and its volumes. (Since feature level 5.)
+    /// Ends the move of a task and its volumes.
     EndTaskMove {
         task: TaskId,
         /// Number of the move. A move with another number is not changed.
@@ -355,52 +354,51 @@ pub enum Command {
         /// its node.
         complete: bool,
     },
-    /// Stops a task, and places its successor on another node. (Since feature level 5.)
+    /// Stops a task, and places its successor on another node.
     RestartTaskOn { task: TaskId, node: NodeId },
-    /// Creates the successor of a running task on a better node. (Since feature level 6.)
+    /// Creates the successor of a running task on a better node.
     RebalanceTask { step: crate::model::RebalanceMove },
-    /// Sets what the cluster does by itself about the load of its nodes. (Since feature level 6.)
+    /// Sets what the cluster does by itself about the load of its nodes.
     SetBalance { settings: crate::model::BalanceSettings },
-    /// Stops the tasks that use volumes until the volumes are released. (Since feature level 5.)
+    /// Stops the tasks that use volumes until the volumes are released.
     HoldVolumes {
         names: Vec<String>,
         /// Number of the hold. The leader chooses it, so that it can release the volumes without knowing this
         /// command's result.
         number: u64,
     },
-    /// Lets tasks use the volumes of a hold again. (Since feature level 5.)
+    /// Lets tasks use the volumes of a hold again.
     ReleaseVolumes { number: u64 },
-    /// Changes the standby of volumes: a copy on a second node that can take over. (Since feature level 7.)
+    /// Changes the standby of volumes: a copy on a second node that can take over.
     Standby { change: crate::model::StandbyChange },
     /// Replaces the record of a CSI volume, if it still has the identity and the revision of the new one.
-    /// (Since feature level 5.)
     UpdateCsiVolume { name: String, csi: Arc<CsiVolume> },
-    /// Ends the removal of a CSI volume, which its driver has deleted. (Since feature level 5.)
+    /// Ends the removal of a CSI volume, which its driver has deleted.
     ForgetCsiVolume {
         name: String,
         /// Identity of its record.
         identity: String,
     },
-    /// Records the result of a volume's backup. (Since feature level 5.)
+    /// Records the result of a volume's backup.
     RecordBackup {
         name: String,
         /// Time of the schedule; `None` if a user has started the backup.
         due: Option<Timestamp>,
         result: BackupResult,
-        /// Location of the repository that has got the backup; may be empty. (Since feature level 6.)
+        /// Location of the repository that has got the backup; may be empty.
         #[serde(default, skip_serializing_if = "String::is_empty")]
         repository: String,
     },
     /// Records, for each volume by its name, the work that the next leader would have to finish. `None` says
-    /// that the commands after a copy have run. (Since feature level 8.)
+    /// that the commands after a copy have run.
     RecordUnfinishedWork { volumes: Vec<(String, Option<Arc<crate::model::UnfinishedWork>>)> },
-    /// Records the check of the repository of some volumes. (Since feature level 6.)
+    /// Records the check of the repository of some volumes.
     RecordRepositoryCheck { names: Vec<String>, check: crate::model::RepositoryCheck },
-    /// Records why a host path gets no default backups, or else gives it a stand-in. (Since feature level 9.)
+    /// Records why a host path gets no default backups, or else gives it a stand-in.
     RecordPathMeasurement { stack: String, path: String, node: NodeId, omission: String },
-    /// Gives the cluster a repository for backups, or none. (Since feature level 7.)
+    /// Gives the cluster a repository for backups, or none.
     SetClusterRepository { repository: Option<Arc<crate::model::ClusterRepository>> },
-    /// Records the result of a backup of the state. (Since feature level 7.)
+    /// Records the result of a backup of the state.
     RecordStateBackup {
         /// Time of the schedule; `None` if a user has started the backup.
         due: Option<Timestamp>,
@@ -409,9 +407,9 @@ pub enum Command {
         node: Option<NodeId>,
     },
     /// Declares that a node has the right data of a volume, so that its backups go on. A volume without a
-    /// node in the cluster is assigned to this node. (Since feature level 6.)
+    /// node in the cluster is assigned to this node.
     AcceptVolumeData { name: String, node: NodeId },
-    /// Sets the node that has the directories of a slot's bind mounts. (Since feature level 5.)
+    /// Sets the node that has the directories of a slot's bind mounts.
     UseDirectories {
         service: ServiceName,
         slot: u32,
@@ -422,9 +420,9 @@ pub enum Command {
     CreateNetwork { name: String, spec: NetworkSpec },
     /// Removes a network that no service uses.
     RemoveNetwork { name: String },
-    /// Sets the range for the subnets of new networks. (Since feature level 7.)
+    /// Sets the range for the subnets of new networks.
     SetSubnetPool { pool: crate::model::Subnet },
-    /// Sets the addresses of the nodes whose network is private. (Since feature level 10.)
+    /// Sets the addresses of the nodes whose network is private.
     SetPrivateRanges { ranges: Vec<crate::model::AddressRange> },
     /// Connects a running task to a network.
     ConnectTask {
@@ -432,7 +430,7 @@ pub enum Command {
         network: String,
         /// Additional names of this task in the network. Other tasks of its service do not get them.
         aliases: Vec<String>,
-        /// Fixed address in the network. (Since feature level 4.)
+        /// Fixed address in the network.
         #[serde(default, skip_serializing_if = "is_default")]
         address: Option<Ipv4Addr>,
     },
@@ -473,18 +471,18 @@ pub enum Command {
     },
     /// Logs the cluster out of a registry.
     LogOut { host: String },
-    /// Stores the settings, a certificate or a key of the proxies. (Since feature level 5.)
+    /// Stores the settings, a certificate or a key of the proxies.
     StoreProxyRecord { record: ProxyRecord },
-    /// Removes a certificate for host names. (Since feature level 5.)
+    /// Removes a certificate for host names.
     RemoveSiteCertificate { issuer: Issuer, name: String },
-    /// Adds nodes to a network, so that their proxies reach its tasks. (Since feature level 5.)
+    /// Adds nodes to a network, so that their proxies reach its tasks.
     ExtendNetwork { name: String, nodes: Vec<NodeId> },
 
     /// Assigns an id to a node that joins.
     RegisterNode { description: NodeDescription },
     /// Removes a node; its tasks become orphaned. Rejected while the node is ready, unless forced.
     RemoveNode { node: NodeId, force: bool },
-    /// Removes a replaced machine's node, and gives its name and labels to another. (Since feature level 4.)
+    /// Removes a replaced machine's node, and gives its name and labels to another.
     ReplaceNode {
         /// Node to remove.
         node: NodeId,
@@ -493,13 +491,13 @@ pub enum Command {
         /// True if the new node has the data of the volumes that are on the old one.
         volumes: bool,
     },
-    /// Proposed by the dispatcher: a copy of a node's machine was refused. (Since feature level 10.)
+    /// Proposed by the dispatcher: a copy of a node's machine was refused.
     RefuseNodeCopy { node: NodeId, copy: crate::model::RefusedCopy },
-    /// Forgets the refused copies of a node's machine. (Since feature level 10.)
+    /// Forgets the refused copies of a node's machine.
     ForgetNodeCopies { node: NodeId },
     /// Sets the availability of a node. A drain takes all its tasks at once.
     SetAvailability { node: NodeId, availability: Availability },
-    /// Drains a node within the budgets of its services. (Since feature level 9.)
+    /// Drains a node within the budgets of its services.
     DrainNode { node: NodeId },
     /// Changes a node's labels.
     SetNodeLabels { node: NodeId, set: BTreeMap<String, String>, remove: Vec<String> },
@@ -519,27 +517,25 @@ pub enum Command {
     },
     /// Proposed by the dispatcher: volumes whose data a node's agent has deleted on request.
     ForgetVolumes { node: NodeId, names: Vec<String> },
-    /// Proposed by the dispatcher: volumes that a node has data of. (Since feature level 4.)
+    /// Proposed by the dispatcher: volumes that a node has data of.
     ReportVolumes {
         node: NodeId,
         /// All volumes; `None` if the version of the agent does not report them.
         held: Option<Vec<String>>,
     },
-    /// Proposed by the dispatcher: files that both a project and a container have changed. (Since feature
-    /// level 7.)
+    /// Proposed by the dispatcher: files that both a project and a container have changed.
     ReportConflicts {
         node: NodeId,
         /// All such paths of the node, by volume.
         conflicts: BTreeMap<String, Vec<String>>,
     },
-    /// Proposed by the dispatcher: directories that a node's tasks use. (Since feature level 5.)
+    /// Proposed by the dispatcher: directories that a node's tasks use.
     ReportDirectories {
         node: NodeId,
         /// Reports about directories. A directory without a report is unchanged.
         reports: Vec<DirectoryReport>,
     },
-    /// Proposed by the dispatcher: directories that a node brings into a new or restored cluster. (Since
-    /// feature level 9.)
+    /// Proposed by the dispatcher: directories that a node brings into a new or restored cluster.
     ReportFoundDirectories { node: NodeId, directories: Vec<FoundDirectory> },
     /// Proposed by orchestrators: new tasks in slots.
     CreateTasks { tasks: Vec<NewTask> },
@@ -547,7 +543,7 @@ pub enum Command {
     /// others apply.
     PlaceTasks { placements: Vec<(TaskId, NodeId)> },
     /// Proposed by the scheduler: tasks that stop for more important ones. Preemptions that would no longer
-    /// help are ignored. (Since feature level 6.)
+    /// help are ignored.
     #[serde(rename = "DisplaceTasks")]
     PreemptTasks {
         #[serde(rename = "displacements")]
@@ -558,7 +554,7 @@ pub enum Command {
     ExplainUnplaced {
         /// Service, template version, reason.
         reasons: Vec<(ServiceId, u64, Option<Arc<str>>)>,
-        /// Template versions whose tasks only wait for a dependency. (Since feature level 6.)
+        /// Template versions whose tasks only wait for a dependency.
         #[serde(default, skip_serializing_if = "is_default")]
         waits: Vec<(ServiceId, u64)>,
     },
@@ -566,7 +562,7 @@ pub enum Command {
     /// They only change forward.
     SetDesired { tasks: Vec<(TaskId, DesiredState)> },
     /// Proposed by orchestrators: tasks that lose their slots because their nodes are down, and tasks that
-    /// get them back. (Since feature level 4.)
+    /// get them back.
     SetLost {
         /// Task, and whether it is lost.
         tasks: Vec<(TaskId, bool)>,
@@ -587,7 +583,7 @@ pub enum Command {
         message: Arc<str>,
     },
     /// Proposed by the leader: the number of tasks that the load of a service needs. The command is ignored
-    /// if the service has another version now. (Since feature level 6.)
+    /// if the service has another version now.
     ScaleByLoad {
         service: ServiceId,
         version: u64,
@@ -595,29 +591,28 @@ pub enum Command {
         /// Reason, for users.
         reason: Arc<str>,
     },
-    /// Proposed by the leader: why the number of tasks does not follow the load. (Since feature level 6.)
+    /// Proposed by the leader: why the number of tasks does not follow the load.
     ExplainScaling {
         service: ServiceId,
         obstacle: Option<crate::model::ScalingObstacle>,
-        /// Reason why a service that can sleep is awake. (Since feature level 7.)
+        /// Reason why a service that can sleep is awake.
         #[serde(default, skip_serializing_if = "is_default")]
         awake_reason: String,
     },
     /// Proposed by orchestrators: the execution of a job that is due, together with its tasks. The command is
-    /// ignored if this time is handled already, or another execution runs. (Since feature level 5.)
+    /// ignored if this time is handled already, or another execution runs.
     StartExecution {
         service: ServiceId,
         /// Time of the schedule.
         due: Timestamp,
     },
-    /// Adds an execution to the queue of a job with parameters. (Since feature level 6.)
+    /// Adds an execution to the queue of a job with parameters.
     QueueRun { service: ServiceName, values: crate::model::Values },
-    /// Ends executions of a job with parameters. (Since feature level 6.)
+    /// Ends executions of a job with parameters.
     CancelRuns { service: ServiceName, numbers: BTreeSet<u64> },
-    /// Proposed by orchestrators: starts the waiting executions for which a job has free slots. (Since
-    /// feature level 6.)
+    /// Proposed by orchestrators: starts the waiting executions for which a job has free slots.
     StartWaitingRuns { service: ServiceId },
-    /// Proposed by orchestrators: an execution that is due, but does not start. (Since feature level 5.)
+    /// Proposed by orchestrators: an execution that is due, but does not start.
     SkipExecution {
         service: ServiceId,
         /// Time of the schedule.
@@ -625,7 +620,7 @@ pub enum Command {
         /// Reason, for users.
         message: Arc<str>,
     },
-    /// Proposed by orchestrators: the end of a running execution. (Since feature level 5.)
+    /// Proposed by orchestrators: the end of a running execution.
     EndExecution {
         service: ServiceId,
         number: u64,

@@ -85,9 +85,9 @@ pub enum Event {
     ReleaseProgressed { stack: Arc<str>, reports: Vec<crate::command::ProgressReport> },
     /// A release has failed, or was taken back.
     ReleaseEnded { stack: Arc<str>, number: u64, outcome: crate::model::ReleaseOutcome, reason: String },
-    /// A user has accepted a rollback that removed a failed new service. (Since feature level 9.)
+    /// A user has accepted a rollback that removed a failed new service.
     ReleaseAccepted { stack: Arc<str>, number: u64 },
-    /// A release has got a restore point, or that has changed. (Since feature level 9.)
+    /// A release has got a restore point, or that has changed.
     PointChanged { stack: Arc<str>, number: u64, point: Arc<crate::model::RestorePoint> },
     /// A service was created.
     ServiceCreated { id: ServiceId, name: ServiceName, spec: Arc<ServiceSpec> },
@@ -104,7 +104,7 @@ pub enum Event {
     /// The removal of a service started. It ends when its tasks have ended. `volumes` is true if its
     /// anonymous volumes are removed then.
     ServiceRemoving { id: ServiceId, volumes: bool },
-    /// A person has stopped a service, or has started it (`None`). (Since feature level 9.)
+    /// A person has stopped a service, or has started it (`None`).
     ServiceSwitched { id: ServiceId, stop: Option<crate::model::Stop> },
     /// A service was removed.
     ServiceRemoved { id: ServiceId },
@@ -121,8 +121,7 @@ pub enum Event {
     DefaultRollbackSet { id: ServiceId, is_default: bool },
     /// The file of a service has begun or ceased to name the digest of its image.
     ImagePinSet { id: ServiceId, is_pinned: bool },
-    /// A client has applied a service without telling whether its file names the digest. (Since feature level
-    /// 9.)
+    /// A client has applied a service without telling whether its file names the digest.
     ImagePinHidden { service: ServiceName },
     /// An execution of a job has started, has ended or was skipped.
     ExecutionRecorded { id: ServiceId, execution: Execution },
@@ -193,13 +192,13 @@ pub enum Event {
     ProjectApplied { stack: Arc<str>, version: String },
     /// The id of the key that encrypts secrets was set.
     VaultSet { id: Arc<str> },
-    /// The range for the subnets of new networks was changed. (Since feature level 7.)
+    /// The range for the subnets of new networks was changed.
     SubnetPoolSet { pool: crate::model::Subnet },
-    /// The addresses of the nodes whose network is private were changed. (Since feature level 10.)
+    /// The addresses of the nodes whose network is private were changed.
     PrivateRangesSet { ranges: Vec<crate::model::AddressRange> },
-    /// A node keeps its plain tunnels to these nodes until the encrypted ones work. (Since feature level 10.)
+    /// A node keeps its plain tunnels to these nodes until the encrypted ones work.
     PlainPeersAdded { node: NodeId, peers: Vec<NodeId> },
-    /// The encrypted tunnels between a node and these nodes have worked. (Since feature level 10.)
+    /// The encrypted tunnels between a node and these nodes have worked.
     PlainPeersRemoved { node: NodeId, peers: Vec<NodeId> },
 
     /// A volume was created, or its declared settings changed.
@@ -254,18 +253,17 @@ pub enum Event {
     /// The standby node of a volume has taken over from the node `from`. `failover` is `None` if no data was
     /// lost.
     StandbyPromoted { name: Arc<str>, from: NodeId, failover: Option<Arc<crate::model::Failover>> },
-    /// A node has reported other copies of a volume than before. (Since feature level 8.)
+    /// A node has reported other copies of a volume than before.
     VolumeCopiesReported { name: Arc<str>, node: NodeId, copies: Vec<crate::model::VolumeCopy> },
     /// A volume of a CSI driver has got its first task, or its record has changed.
     CsiVolumeChanged { name: Arc<str>, csi: Arc<CsiVolume> },
     /// A backup of a volume was made, or has failed.
     BackupRecorded { name: Arc<str>, due: Option<Timestamp>, result: BackupResult },
-    /// The default backups of a volume outlast the admin's service that has had it. (Since feature level 9.)
+    /// The default backups of a volume outlast the admin's service that has had it.
     AdminBackupsKept { name: Arc<str> },
-    /// A volume that an earlier event has recorded stands in for its host path. (Since feature level 9.)
+    /// A volume that an earlier event has recorded stands in for its host path.
     StandInCreated { name: Arc<str> },
-    /// A node has found why the default backups leave out a host path, or no such reason. (Since feature
-    /// level 9.)
+    /// A node has found why the default backups leave out a host path, or no such reason.
     PathMeasured { path: Arc<str>, node: NodeId, omission: String },
     /// Work with a volume that outlives a leader has begun or ended.
     UnfinishedWorkChanged { name: Arc<str>, work: Option<Arc<crate::model::UnfinishedWork>> },
@@ -273,13 +271,13 @@ pub enum Event {
     RepositoryUsed { name: Arc<str>, location: String },
     /// The repository of a volume was checked.
     RepositoryChecked { name: Arc<str>, check: crate::model::RepositoryCheck },
-    /// The report of a task has news about its data on a node. (Since feature level 9.)
+    /// The report of a task has news about its data on a node.
     DataObserved { data: crate::model::DataId, node: NodeId, observation: crate::model::DataObservation },
-    /// A person has accepted what a node has in place of missing data. (Since feature level 9.)
+    /// A person has accepted what a node has in place of missing data.
     DataAccepted { data: crate::model::DataId, node: NodeId, number: u64 },
-    /// A person has dismissed a notice. (Since feature level 9.)
+    /// A person has dismissed a notice.
     NoticeDismissed { id: crate::model::NoticeId },
-    /// The builds of a client for a stack have ended. (Since feature level 9.)
+    /// The builds of a client for a stack have ended.
     BuildReported { stack: Arc<str>, failure: Option<Arc<crate::model::FailedBuild>> },
     /// The backups of a volume were paused, or go on.
     BackupsPaused { name: Arc<str>, paused: bool },

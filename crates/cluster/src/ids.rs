@@ -73,7 +73,7 @@ id!(
     TaskId
 );
 id!(
-    /// Id of a volume. Unlike its name, no other volume ever has it. (Since feature level 10.)
+    /// Id of a volume. Unlike its name, no other volume ever has it.
     VolumeId
 );
 id!(

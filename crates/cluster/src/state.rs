@@ -192,7 +192,7 @@ pub struct State {
     responses: StoredResponses,
     /// Next id. Ids are never reused.
     next_id: u64,
-    /// Highest id that a volume has got. (Since feature level 10.)
+    /// Highest id that a volume has got.
     last_volume_id: Option<VolumeId>,
     /// Latest time of all commands.
     now: Timestamp,

@@ -1,4 +1,4 @@
-//! Changes of the open adoptions from Docker. (Since feature level 9.)
+//! Changes of the open adoptions from Docker.
 
 use crate::{
     ids::NodeId,

@@ -16,7 +16,7 @@ pub struct Envelope {
     pub request: Option<RequestId>,
     /// Change of the state.
     pub command: Command,
-    /// Entry for the audit log, which is recorded with the command's result. (Since feature level 5.)
+    /// Entry for the audit log, which is recorded with the command's result.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub audit: Option<Box<AuditEntry>>,
 }

@@ -3,7 +3,7 @@
 use crate::{ids::Timestamp, model::DirectoryKey};
 use serde::{Deserialize, Serialize};
 
-/// Directory that a slot has written, as its node remembers. (Since feature level 9.)
+/// Directory that a slot has written, as its node remembers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FoundDirectory {
     /// Slot and path.

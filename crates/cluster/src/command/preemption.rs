@@ -3,7 +3,7 @@
 use crate::ids::{NodeId, ServiceId, TaskId};
 use serde::{Deserialize, Serialize};
 
-/// Tasks that stop on a node, so that tasks with a higher priority fit there. (Since feature level 6.)
+/// Tasks that stop on a node, so that tasks with a higher priority fit there.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Preemption {
     /// Node on which the tasks stop.

@@ -1,5 +1,5 @@
 //! Contents of the commands about releases. The leader makes all decisions (see [`crate::releases`]), and
-//! these types carry the results. (Since feature level 8.)
+//! these types carry the results.
 
 use crate::{
     ids::{TaskId, Timestamp},
@@ -41,15 +41,15 @@ pub struct Rollback {
     /// Images that have not seen the data of their services yet. The plan is void if one has by now.
     pub unstarted: Vec<UnstartedImage>,
     /// Non-admin user who has asked for it, and becomes the author of the templates that return. Otherwise,
-    /// these keep their authors. (Since feature level 9.)
+    /// these keep their authors.
     #[serde(default, skip_serializing_if = "Author::is_admin")]
     pub author: Author,
-    /// Number of the release whose restore point the stack gets back. (Since feature level 9.)
+    /// Number of the release whose restore point the stack gets back.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restores: Option<u64>,
 }
 
-/// Result of the leader's work on a restore point. (Since feature level 9.)
+/// Result of the leader's work on a restore point.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PointNews {
     /// The nodes have copied all but the last changes, or have prepared the data of a return.

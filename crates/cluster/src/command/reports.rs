@@ -65,31 +65,30 @@ pub struct TaskReport {
     /// True if the container's processes are paused.
     #[serde(default, skip_serializing_if = "is_default")]
     pub paused: bool,
-    /// State of a standalone container. All other values then replace the stored ones. (Since feature
-    /// level 4.)
+    /// State of a standalone container. All other values then replace the stored ones.
     #[serde(default, skip_serializing_if = "is_default")]
     pub container: Option<Arc<ContainerState>>,
-    /// True if the task failed because of its node (see `TaskStatus::node_trouble`). (Since feature level 5.)
+    /// True if the task failed because of its node (see `TaskStatus::node_trouble`).
     #[serde(default, skip_serializing_if = "is_default")]
     pub node_trouble: bool,
-    /// True if the task fails its health check (see `TaskStatus::unhealthy`). (Since feature level 6.)
+    /// True if the task fails its health check (see `TaskStatus::unhealthy`).
     #[serde(default, skip_serializing_if = "is_default")]
     pub unhealthy: bool,
     /// True if the task ended before its program was started, so that its new volumes and directories contain
-    /// no data. (Since feature level 5.)
+    /// no data.
     #[serde(default, skip_serializing_if = "is_default")]
     pub never_started: bool,
-    /// Lowest TCP port that the image exposes. (Since feature level 5.)
+    /// Lowest TCP port that the image exposes.
     #[serde(default, skip_serializing_if = "is_default")]
     pub exposed_port: Option<u16>,
-    /// Present if the node has something to say about the task's image volumes. (Since feature level 8.)
+    /// Present if the node has something to say about the task's image volumes.
     #[serde(default, skip_serializing_if = "is_default")]
     pub image_volumes: Option<Arc<ImageVolumeReport>>,
-    /// Troubles of a task that goes on. (Since feature level 9.)
+    /// Troubles of a task that goes on.
     #[serde(default, skip_serializing_if = "is_default")]
     pub hindrances: Hindrances,
     /// What the node has found at the task's mounts, by their targets. So it can only speak about the data of
-    /// its own tasks. (Since feature level 9.)
+    /// its own tasks.
     #[serde(default, skip_serializing_if = "is_default")]
     pub data: BTreeMap<String, DataFinding>,
 }

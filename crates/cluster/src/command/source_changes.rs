@@ -35,7 +35,7 @@ pub enum SourceChange {
     /// Takes a step of the deployment with this number.
     Advance { stack: String, number: u64, step: Box<DeploymentStep> },
     /// Deletes what a removed preview has left behind, or forgets that preview, if the time for this has
-    /// come. (Since feature level 7.)
+    /// come.
     CleanUp { name: String, stack: String },
 }
 
@@ -99,7 +99,6 @@ pub enum DeploymentStep {
     /// The commit gives the same stack as the running commit, so nothing is applied.
     Skip { prepared: Preparation },
     /// The commit gives the same stack as the running commit, but the stack does not run at the moment.
-    /// (Since feature level 7.)
     Recheck { prepared: Preparation },
     /// The plan has to be approved.
     Wait { prepared: Preparation, plan: Blob },
@@ -112,6 +111,6 @@ pub enum DeploymentStep {
     /// rolled back already, and `returns_from` is the number of the release that did so.
     Fail { message: String, returns_from: Option<u64> },
     /// Ends a trial, the period in which the leader watches whether the new tasks work, without changing the
-    /// stack. `outage` is the reason if the stack does not run. (Since feature level 7.)
+    /// stack. `outage` is the reason if the stack does not run.
     Conclude { outage: Option<String> },
 }

@@ -1,5 +1,4 @@
-//! Records that decide who may do what: accounts, groups, permits, quotas and identity providers. (Since
-//! feature level 5.)
+//! Records that decide who may do what: accounts, groups, permits, quotas and identity providers.
 //!
 //! An account is a user with a certificate, a token, or a *login*: a person or CI job that presents a signed
 //! identity token of an external provider.
@@ -119,7 +118,7 @@ pub struct Account {
     #[serde(default, skip_serializing_if = "is_default")]
     pub provider: String,
     /// Addresses of its holder, which `wharf` admits in the firewalls of the controllers. The cluster only
-    /// stores them. (Since feature level 8.)
+    /// stores them.
     #[serde(default, skip_serializing_if = "is_default")]
     pub addresses: Vec<AddressRange>,
 }
@@ -142,8 +141,7 @@ pub struct AccountSecret {
     pub hash: String,
     /// Time after which the secret is refused; `None` if it lasts as long as its account.
     pub expires: Option<Timestamp>,
-    /// Time at which the identity token of a person's latest login was issued. Older ones are refused. (Since
-    /// feature level 6.)
+    /// Time at which the identity token of a person's latest login was issued. Older ones are refused.
     #[serde(default, skip_serializing_if = "is_default")]
     pub issued: Option<Timestamp>,
 }
@@ -154,8 +152,7 @@ impl fmt::Debug for AccountSecret {
     }
 }
 
-/// Account that was removed, or that has got a new id because its credentials were reset. (Since feature
-/// level 6.)
+/// Account that was removed, or that has got a new id because its credentials were reset.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemovedAccount {
     /// Id in its certificates.

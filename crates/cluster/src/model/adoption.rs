@@ -1,5 +1,5 @@
 //! Projects that an admin takes over from the Docker of a node
-//! (docs/adr/0062-an-adoption-is-replicated.md). (Since feature level 9.)
+//! (docs/adr/0062-an-adoption-is-replicated.md).
 
 use super::{Blob, ServiceSpec, is_default};
 use crate::ids::NodeId;

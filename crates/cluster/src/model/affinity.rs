@@ -7,7 +7,7 @@ use std::{fmt, sync::Arc};
 /// Largest number of affinities of one service. Each is checked for each node.
 pub const MAX_AFFINITIES: usize = 32;
 
-/// Rule about the nodes of another service. (Since feature level 6.)
+/// Rule about the nodes of another service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Affinity {
     /// Wanted distance.

@@ -5,7 +5,7 @@ use crate::ids::TaskId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Devices and shared namespaces that were allocated to a task when it was placed. (Since feature level 4.)
+/// Devices and shared namespaces that were allocated to a task when it was placed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Allocation {
@@ -16,8 +16,7 @@ pub struct Allocation {
     /// Devices of the node that this task may use, by full name.
     #[serde(skip_serializing_if = "is_default")]
     pub devices: Vec<String>,
-    /// Task's share, in thousandths, of each entry of `devices` that it does not have completely. (Since
-    /// feature level 6.)
+    /// Task's share, in thousandths, of each entry of `devices` that it does not have completely.
     #[serde(skip_serializing_if = "is_default")]
     pub shares: BTreeMap<String, u16>,
 }

@@ -1,4 +1,4 @@
-//! Entries of the audit log, and the server that gets a copy of them. (Since feature level 5.)
+//! Entries of the audit log, and the server that gets a copy of them.
 
 use super::{Blob, is_default};
 use crate::ids::Timestamp;

@@ -15,9 +15,9 @@ pub enum Author {
     /// such a spec is an admin's. The leader accepts no new spec of a user with this value.
     #[default]
     Unrecorded,
-    /// An admin. (Since feature level 9.)
+    /// An admin.
     Admin,
-    /// A non-admin user with these roles. (Since feature level 6.)
+    /// A non-admin user with these roles.
     User(Vec<Grant>),
 }
 

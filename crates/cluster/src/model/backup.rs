@@ -92,7 +92,7 @@ impl Volume {
 #[serde(default)]
 pub struct BackupPolicy {
     /// Location of the repository. [`Repository`](crate::backup::Repository) parses it. Empty for the
-    /// [`ClusterRepository`], which needs no `secrets`. (Since feature level 7.)
+    /// [`ClusterRepository`], which needs no `secrets`.
     pub repository: String,
     /// Names of secrets, by their purpose in [`REPOSITORY_SECRETS`].
     pub secrets: BTreeMap<String, String>,
@@ -103,11 +103,11 @@ pub struct BackupPolicy {
     /// What happens to the containers that use the volume during a backup; `None` leaves the choice to the
     /// labels of their services.
     pub programs: Option<CopyMode>,
-    /// Writer of these settings. Only controllers set it. (Since feature level 9.)
+    /// Writer of these settings. Only controllers set it.
     #[serde(skip_serializing_if = "is_default")]
     pub author: Author,
     /// True for `x-wharf-backup: false`, with which a volume declines the [`DefaultBackups`]. The other
-    /// settings are then empty. (Since feature level 9.)
+    /// settings are then empty.
     #[serde(skip_serializing_if = "is_default")]
     pub is_off: bool,
 }
@@ -120,7 +120,7 @@ impl BackupPolicy {
     }
 }
 
-/// Repository for the backups of the state, and of volumes that name no other. (Since feature level 7.)
+/// Repository for the backups of the state, and of volumes that name no other.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterRepository {
     /// Location, and the schedule and retention of the state's backups. It names no secrets.
@@ -133,7 +133,7 @@ pub struct ClusterRepository {
     pub history: BackupHistory,
     /// Node that has stored the last good backup of the state.
     pub node: Option<NodeId>,
-    /// Backups of the volumes whose files have no schedule. (Since feature level 9.)
+    /// Backups of the volumes whose files have no schedule.
     #[serde(default, skip_serializing_if = "is_default")]
     pub default_backups: DefaultBackups,
 }
@@ -175,7 +175,7 @@ pub struct BackupResult {
     pub id: Option<Arc<str>>,
     /// Reason for the failure, or a warning.
     pub message: Arc<str>,
-    /// For a good backup: the warnings in `message` that need a person. (Since feature level 9.)
+    /// For a good backup: the warnings in `message` that need a person.
     #[serde(default, skip_serializing_if = "is_default")]
     pub warnings: Option<Arc<BackupWarnings>>,
 }
@@ -215,28 +215,28 @@ pub struct BackupHistory {
     /// Number of failed attempts for the times after `handled_until`.
     pub attempts: u32,
     /// True if the data was replaced by something other than a backup. New backups would then push out the
-    /// good ones, so none is made until a user decides. (Since feature level 6.)
+    /// good ones, so none is made until a user decides.
     #[serde(skip_serializing_if = "is_default")]
     pub paused: bool,
-    /// Locations that have got a backup, the latest first. (Since feature level 6.)
+    /// Locations that have got a backup, the latest first.
     #[serde(skip_serializing_if = "is_default")]
     pub repositories: Vec<String>,
-    /// Last check of the volume's repository. (Since feature level 6.)
+    /// Last check of the volume's repository.
     #[serde(skip_serializing_if = "is_default")]
     pub check: Option<RepositoryCheck>,
-    /// Work that has to be finished even if its job ends. (Since feature level 8.)
+    /// Work that has to be finished even if its job ends.
     #[serde(skip_serializing_if = "is_default")]
     pub unfinished: Option<Arc<UnfinishedWork>>,
     /// Time at which the volume has lost its own schedule to the [`DefaultBackups`], which delete no earlier
-    /// backup. (Since feature level 9.)
+    /// backup.
     #[serde(skip_serializing_if = "is_default")]
     pub own_schedule_ended: Option<Timestamp>,
     /// True if an admin's service has had the volume while the [`DefaultBackups`] were on. They then need no
-    /// permit, whoever has changed that service since. (Since feature level 9.)
+    /// permit, whoever has changed that service since.
     #[serde(skip_serializing_if = "is_default")]
     pub is_chosen_by_admin: bool,
     /// True for a *stand-in*: a volume that the cluster has created for the backups of a host path, which the
-    /// services of its stack mount directly. (Since feature level 9.)
+    /// services of its stack mount directly.
     #[serde(skip_serializing_if = "is_default")]
     pub is_stand_in: bool,
 }
@@ -279,7 +279,7 @@ pub struct UnfinishedRestore {
     /// Number of times that the cluster's state had been restored. A state from a backup must not continue
     /// the restore, because tasks have used the volumes since.
     pub cluster_restores: usize,
-    /// True if the node was the volume's writer, and had lost its store. (Since feature level 9.)
+    /// True if the node was the volume's writer, and had lost its store.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_lost_store: bool,
 }

@@ -1,5 +1,4 @@
 //! Rebalancing: moves of tasks that even out the load of the nodes, and the settings for automatic moves.
-//! (Since feature level 6.)
 
 use super::is_default;
 use crate::ids::{Millis, NodeId, TaskId};

@@ -6,7 +6,7 @@ use crate::error::InvalidValue;
 use crate::ids::Millis;
 use serde::{Deserialize, Serialize};
 
-/// Settings of a service's canaries. (Since feature level 6.)
+/// Settings of a service's canaries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Canary {
     /// Percentage of the requests that the new version gets.
@@ -77,7 +77,7 @@ impl Canary {
     }
 }
 
-/// Result of judging a canary. (Since feature level 6.)
+/// Result of judging a canary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CanaryVerdict {
     /// There is no result yet.
@@ -89,7 +89,7 @@ pub enum CanaryVerdict {
     /// The canary has failed, but the user who deployed the service lacks the right to return to the previous
     /// version. The update pauses.
     Stuck,
-    /// The canary has failed, and no earlier version has worked. The update pauses. (Since feature level 9.)
+    /// The canary has failed, and no earlier version has worked. The update pauses.
     NoEarlierVersion,
 }
 

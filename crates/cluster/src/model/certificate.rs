@@ -1,4 +1,4 @@
-//! Holders of certificates, and the rotation of the certificate authority (CA). (Since feature level 5.)
+//! Holders of certificates, and the rotation of the certificate authority (CA).
 
 use crate::ids::Timestamp;
 use serde::{Deserialize, Serialize};

@@ -1,5 +1,5 @@
 //! Sessions of the web console. A browser logs in by opening a one-time link, which it exchanges for a
-//! cookie. Both are stored as a `ConsoleSession`. (Since feature level 6.)
+//! cookie. Both are stored as a `ConsoleSession`.
 
 use super::HolderRole;
 use crate::ids::Timestamp;

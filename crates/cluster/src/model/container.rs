@@ -122,31 +122,30 @@ pub struct ContainerSpec {
     #[serde(rename = "shares", skip_serializing_if = "is_default")]
     pub shared_namespaces: SharedNamespaces,
     /// Service of the same stack in one of whose containers `command` runs. The task then has no container of
-    /// its own and no image. It only uses `command`, `user`, `working_dir` and `environment`. (Since feature
-    /// level 5.)
+    /// its own and no image. It only uses `command`, `user`, `working_dir` and `environment`.
     #[serde(skip_serializing_if = "is_default")]
     pub exec_in: Option<String>,
     /// Settings of a standalone container, which exists until it is removed and can be started several times;
-    /// `None` for tasks of services and of `wharf run`. (Since feature level 4.)
+    /// `None` for tasks of services and of `wharf run`.
     #[serde(skip_serializing_if = "is_default")]
     pub lifecycle: Option<Lifecycle>,
-    /// CSI driver of which the container is a plugin. (Since feature level 5.)
+    /// CSI driver of which the container is a plugin.
     #[serde(skip_serializing_if = "is_default")]
     pub csi_driver: Option<CsiDriver>,
     /// Holder of the rights that the container has if it mounts the socket of the cluster's Docker API. Only
-    /// controllers set it. (Since feature level 5.)
+    /// controllers set it.
     #[serde(skip_serializing_if = "is_default")]
     pub socket_account: super::Principal,
     /// True if the container joins the network `ingress` even without published ports, because the reverse
-    /// proxies of other nodes could not reach it otherwise. The leader sets this. (Since feature level 5.)
+    /// proxies of other nodes could not reach it otherwise. The leader sets this.
     #[serde(skip_serializing_if = "is_default")]
     pub joins_ingress: bool,
     /// Initial content of bind mounts: maps the target of a mount to a version of the Compose project's
-    /// files. A node that lacks the mount's source creates it from these files. (Since feature level 6.)
+    /// files. A node that lacks the mount's source creates it from these files.
     #[serde(skip_serializing_if = "is_default")]
     pub initial_files: BTreeMap<String, String>,
     /// Normalized paths of the image's `VOLUME` whose data the user does not need (`x-wharf-disposable`).
-    /// They never become volumes. (Since feature level 9.)
+    /// They never become volumes.
     #[serde(skip_serializing_if = "is_default")]
     pub disposable_paths: BTreeSet<String>,
 }
@@ -366,14 +365,14 @@ pub enum MountKind {
         options: Vec<String>,
     },
     /// File or directory of the stack's project (the directory of its Compose file), which each node gets
-    /// from the cluster. It is always read-only. (Since feature level 6.)
+    /// from the cluster. It is always read-only.
     Project {
         /// Path relative to the project's directory, for users.
         source: String,
         /// Version of the files, so that other files lead to another template.
         version: String,
     },
-    /// Writable path of the stack's project, or a path within it. (Since feature level 7.)
+    /// Writable path of the stack's project, or a path within it.
     Directory(DirectoryMount),
 }
 

@@ -47,40 +47,39 @@ pub struct ClusterInfo {
     /// has no key yet.
     #[serde(default, skip_serializing_if = "is_default")]
     pub vault: String,
-    /// Running rotation of the authority. (Since feature level 5.)
+    /// Running rotation of the authority.
     #[serde(default, skip_serializing_if = "is_default")]
     pub rotation: Option<Box<Rotation>>,
     /// Hash of the cluster's first certificate authority; empty until a rotation replaces it. Docker's API
-    /// derives the cluster's id from it, so that id survives rotations. (Since feature level 5.)
+    /// derives the cluster's id from it, so that id survives rotations.
     #[serde(default, skip_serializing_if = "is_default")]
     pub first_authority: String,
-    /// Times at which the state was restored from a backup, the oldest first. (Since feature level 6.)
+    /// Times at which the state was restored from a backup, the oldest first.
     #[serde(default, skip_serializing_if = "is_default")]
     pub restores: Vec<Timestamp>,
-    /// True from a restore until an admin confirms that the original cluster is gone. (Since feature level
-    /// 8.)
+    /// True from a restore until an admin confirms that the original cluster is gone.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_silent: bool,
     /// True if a node needs the label to be trusted, even if no node has it any more. Only an admin who
-    /// removes the last such label ends that. (Since feature level 9.)
+    /// removes the last such label ends that.
     #[serde(default, skip_serializing_if = "is_default")]
     pub trust_needs_label: bool,
-    /// Labels of other tools that make services follow new images. (Since feature level 6.)
+    /// Labels of other tools that make services follow new images.
     #[serde(default, skip_serializing_if = "is_default")]
     pub image_labels: Option<Arc<ImageLabels>>,
-    /// Settings of automatic rebalancing, and of the check for the loss of a node. (Since feature level 6.)
+    /// Settings of automatic rebalancing, and of the check for the loss of a node.
     #[serde(default, skip_serializing_if = "is_default")]
     pub balance: super::BalanceSettings,
-    /// Range from which networks get their subnets, unless it is the default. (Since feature level 7.)
+    /// Range from which networks get their subnets, unless it is the default.
     #[serde(default, skip_serializing_if = "is_default")]
     pub subnet_pool: Option<super::Subnet>,
     /// Addresses of nodes whose network an admin has declared private. The ranges are sorted, and do not
-    /// overlap. (Since feature level 10.)
+    /// overlap.
     #[serde(default, skip_serializing_if = "is_default")]
     pub private_ranges: Vec<super::AddressRange>,
     /// Identities that are locked out, because the last rotation of the authority ended before they had a new
     /// certificate. The keys are role and id. The value is the time at which the identity got its
-    /// credentials, so the entry no longer matches once it gets new ones. (Since feature level 6.)
+    /// credentials, so the entry no longer matches once it gets new ones.
     #[serde(default, skip_serializing_if = "is_default")]
     pub locked_out: BTreeMap<HolderRole, BTreeMap<String, Timestamp>>,
 }

@@ -1,4 +1,4 @@
-//! Data types for CSI drivers (Container Storage Interface) and their volumes. (Since feature level 5.)
+//! Data types for CSI drivers (Container Storage Interface) and their volumes.
 //!
 //! A driver runs as an ordinary service, and each of its containers is a *plugin*. `CsiSpec` is what a user
 //! declares for a volume. `CsiVolume` is the replicated record of what exists in the driver, and of the nodes
@@ -95,7 +95,7 @@ pub struct CsiSpec {
     /// The driver's id of a volume that exists already. The cluster neither creates nor deletes such a
     /// volume.
     pub existing_id: String,
-    /// The driver's parameters for snapshots. (Since feature level 6.)
+    /// The driver's parameters for snapshots.
     #[serde(skip_serializing_if = "is_default")]
     pub snapshot_options: BTreeMap<String, String>,
 }
@@ -201,7 +201,6 @@ pub struct CsiHandle {
     /// True while the driver still processes a snapshot.
     pub is_incomplete: bool,
     /// Default file system with which a volume was created; empty if the choice was left to the driver.
-    /// (Since feature level 6.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub fs_type: String,
 }

@@ -72,7 +72,7 @@ pub struct DataMount {
     pub is_writable: bool,
 }
 
-/// What a node has found at a mount of a task. (Since feature level 9.)
+/// What a node has found at a mount of a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DataFinding {
     /// Nothing has been written to it.
@@ -86,8 +86,7 @@ pub enum DataFinding {
     StartedEmpty,
 }
 
-/// Last task of a slot that has started with a writable mount of data that may be written. (Since feature
-/// level 9.)
+/// Last task of a slot that has started with a writable mount of data that may be written.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DataWriter {
     /// Name of the service, which may be gone.
@@ -161,7 +160,7 @@ struct NodeCopy {
     /// Standby copies, former copies and snapshots. `State::list_copies` compares them.
     #[serde(skip_serializing_if = "is_default")]
     reported: Vec<VolumeCopy>,
-    /// See [`DataRecord::find_backup_omission`]. (Since feature level 10.)
+    /// See [`DataRecord::find_backup_omission`].
     #[serde(skip_serializing_if = "is_default")]
     backup_omission: String,
 }

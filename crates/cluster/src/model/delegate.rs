@@ -1,5 +1,4 @@
 //! A user on whose behalf the cluster acts without a request, for example when it deploys a Git source.
-//! (Since feature level 6.)
 
 use super::{Principal, is_default};
 use serde::{Deserialize, Serialize};

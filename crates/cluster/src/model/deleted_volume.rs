@@ -1,5 +1,5 @@
 //! Volumes that a user has deleted, and whose data nodes still keep
-//! (docs/adr/0061-a-deleted-volume-stays-for-two-days.md). (All since feature level 9.)
+//! (docs/adr/0061-a-deleted-volume-stays-for-two-days.md).
 
 use super::{Volume, find_volume_owner, is_default};
 use crate::ids::{NodeId, Timestamp};

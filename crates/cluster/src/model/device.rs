@@ -67,7 +67,7 @@ pub enum DeviceRequest {
     },
     /// Device with this full name.
     Named(String),
-    /// Shares of devices. Other tasks may use the remainder. (Since feature level 6.)
+    /// Shares of devices. Other tasks may use the remainder.
     Shared {
         /// Kind, or the full name of one device.
         devices: String,

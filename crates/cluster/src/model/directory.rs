@@ -88,7 +88,7 @@ impl DirectoryKey {
 }
 
 /// Directory that is the source of a slot's bind mount, and the node that has its data. It outlives the
-/// service. (Since feature level 5.)
+/// service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SlotDirectory {
     /// Bind mount.

@@ -14,7 +14,7 @@ pub struct Hooks {
     /// Hooks before the container gets its stop signal.
     pub pre_stop: Vec<Hook>,
     /// Steps before the first container of a template starts. Each has a container of its own, and the
-    /// defaults of its image. (Since feature level 8.)
+    /// defaults of its image.
     #[serde(skip_serializing_if = "is_default")]
     pub pre_start: Vec<Hook>,
 }
@@ -33,7 +33,7 @@ pub struct Hook {
     pub working_dir: Option<String>,
     /// Environment variables, added to the container's.
     pub environment: BTreeMap<String, String>,
-    /// Image of a step of `pre_start`; `None` uses the container's. (Since feature level 8.)
+    /// Image of a step of `pre_start`; `None` uses the container's.
     #[serde(skip_serializing_if = "is_default")]
     pub image: Option<String>,
 }

@@ -1,4 +1,4 @@
-//! Settings and records of automatic image updates. (Since feature level 6.)
+//! Settings and records of automatic image updates.
 //!
 //! A service with an `ImagePolicy` *follows* its tag or a range of versions. The leader checks the registry
 //! at intervals, and records the new images as *candidates* in the service's `ImageHistory`.
@@ -85,15 +85,15 @@ pub struct ImageHistory {
     pub declared: String,
     /// Last automatic update since a user chose `declared`. It may have been rolled back.
     pub installed: Option<InstalledImage>,
-    /// Higher tag or new image that is not a candidate. (Since feature level 7.)
+    /// Higher tag or new image that is not a candidate.
     #[serde(skip_serializing_if = "is_default")]
     pub excluded: Option<ExcludedImage>,
     /// Name of a label in the running or a new image that forbids automatic updates, so that candidates are
-    /// only reported; empty if there is none. (Since feature level 7.)
+    /// only reported; empty if there is none.
     #[serde(skip_serializing_if = "is_default")]
     pub restraining_label: String,
     /// Set while the updates keep users from pushing, because they would gain root: the images that the
-    /// registry offered when that began. Only a person installs them. (Since feature level 9.)
+    /// registry offered when that began. Only a person installs them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unguarded: Option<Vec<String>>,
 }
@@ -151,8 +151,7 @@ pub struct ImageSetback {
     pub at: Timestamp,
     /// Its reason.
     pub reason: String,
-    /// True if the update itself is a risk for data, so that a person has to make it. (Since feature level
-    /// 9.)
+    /// True if the update itself is a risk for data, so that a person has to make it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub needs_person: bool,
 }
@@ -181,10 +180,9 @@ pub enum ImageCheckResult {
     Unanswered(String),
     /// The backup before an update has failed for this reason.
     Postponed(String),
-    /// The check has succeeded. Unlike `Found`, this also has the details of `ImageFindings`. (Since feature
-    /// level 7.)
+    /// The check has succeeded. Unlike `Found`, this also has the details of `ImageFindings`.
     Examined(Box<ImageFindings>),
-    /// The update would do this to data, besides giving it the new image. (Since feature level 9.)
+    /// The update would do this to data, besides giving it the new image.
     Stopped(String),
 }
 

@@ -30,7 +30,7 @@ pub enum ImageVolumeScope {
     Cluster,
 }
 
-/// Place at which the tasks of a slot mount an image volume. (Since feature level 8.)
+/// Place at which the tasks of a slot mount an image volume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImageMount {
     /// Name of the service. The id would not do, because the volume outlives the service.
@@ -46,12 +46,11 @@ pub struct ImageMount {
     /// rollback finds the data.
     #[serde(default, skip_serializing_if = "is_default")]
     pub absent_from: Option<String>,
-    /// Services that had the volume before a rename. Their tasks use it until they have ended. (Since feature
-    /// level 9.)
+    /// Services that had the volume before a rename. Their tasks use it until they have ended.
     #[serde(default, skip_serializing_if = "is_default")]
     pub former_services: BTreeSet<ServiceId>,
     /// True if the path was disposable when the service was last removed, so that its last tasks ran without
-    /// the volume. (Since feature level 9.)
+    /// the volume.
     #[serde(default, skip_serializing_if = "is_default")]
     pub was_disposable: bool,
 }

@@ -38,7 +38,7 @@ pub struct Isolation {
     pub no_new_privileges: Option<bool>,
     /// System call filter.
     pub seccomp: Seccomp,
-    /// AppArmor profile instead of the default one, or [`APPARMOR_UNCONFINED`]. (Since feature level 7.)
+    /// AppArmor profile instead of the default one, or [`APPARMOR_UNCONFINED`].
     #[serde(skip_serializing_if = "is_default")]
     pub apparmor: Option<String>,
     /// True if nothing in `/proc` and `/sys` is masked or read-only.
@@ -101,7 +101,7 @@ pub struct Devices {
     pub nodes: Vec<DeviceNode>,
     /// Rules for the devices cgroup: `c 189:* rmw`.
     pub rules: Vec<String>,
-    /// Requests for devices, or for shares of them. (Since feature level 4.)
+    /// Requests for devices, or for shares of them.
     #[serde(skip_serializing_if = "is_default")]
     pub requests: Vec<DeviceRequest>,
 }

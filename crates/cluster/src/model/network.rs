@@ -44,8 +44,7 @@ pub struct NetworkSpec {
     /// Name of the CNI plugin list that creates the network; if empty, the list with the network's name.
     #[serde(skip_serializing_if = "is_default")]
     pub conf_list: String,
-    /// Largest MTU of its containers; `None` for the largest that fits between the nodes. (Since feature
-    /// level 6.)
+    /// Largest MTU of its containers; `None` for the largest that fits between the nodes.
     #[serde(skip_serializing_if = "is_default")]
     pub mtu: Option<u16>,
 }

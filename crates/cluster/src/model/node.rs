@@ -29,22 +29,21 @@ pub struct Node {
     pub description: Arc<NodeDescription>,
     /// Time when the node joined.
     pub joined: Timestamp,
-    /// Volume data on the node. (Since feature level 4.)
+    /// Volume data on the node.
     #[serde(default, skip_serializing_if = "is_default")]
     pub volumes: NodeVolumes,
     /// False if it has joined below feature level 6. Such nodes are one site, whatever their addresses are.
     #[serde(default, skip_serializing_if = "is_default")]
     pub encrypts_outside_site: bool,
-    /// Set while the node is drained, unless all its tasks were to go at once from the start. (Since feature
-    /// level 9.)
+    /// Set while the node is drained, unless all its tasks were to go at once from the start.
     #[serde(default, skip_serializing_if = "is_default")]
     pub drain: Option<Arc<Drain>>,
     /// Other machines with this node's identity, the oldest first. They get no session until an admin lets
-    /// the cluster forget them. (Since feature level 10.)
+    /// the cluster forget them.
     #[serde(default, skip_serializing_if = "is_default")]
     pub refused_copies: Vec<RefusedCopy>,
     /// Nodes with which this one has exchanged plain packets, and whose encrypted tunnel has not worked yet.
-    /// Both nodes of a pair list each other. (Since feature level 10.)
+    /// Both nodes of a pair list each other.
     #[serde(default, skip_serializing_if = "OrdSet::is_empty")]
     pub plain_peers: OrdSet<NodeId>,
 }
@@ -177,105 +176,94 @@ pub struct NodeDescription {
     /// Version of the agent.
     pub version: String,
     /// Newest WireGuard public key for encrypted networks. Empty while the node is in no encrypted network.
-    /// (Since feature level 3.)
     #[serde(skip_serializing_if = "String::is_empty")]
     pub wireguard_key: String,
-    /// Names of the available CNI plugin lists. (Since feature level 3.)
+    /// Names of the available CNI plugin lists.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub conf_lists: Vec<String>,
     /// Reason why the node cannot run new tasks at present, for example a full disk. Empty if the node can
-    /// run new tasks. (Since feature level 4.)
+    /// run new tasks.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub trouble: String,
-    /// Part of the node that causes `trouble`, if it is known. (Since feature level 7.)
+    /// Part of the node that causes `trouble`, if it is known.
     #[serde(skip_serializing_if = "is_default")]
     pub trouble_cause: Option<TroubleCause>,
-    /// Addresses of the node's interfaces from which its connections to other nodes may come. (Since feature
-    /// level 4.)
+    /// Addresses of the node's interfaces from which its connections to other nodes may come.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub addresses: Vec<String>,
-    /// Devices that tasks can reserve. (Since feature level 4.)
+    /// Devices that tasks can reserve.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub devices: Vec<NodeDevice>,
     /// True if the node has no network for containers, so that it runs only those with the network mode
-    /// `host` or `none`. (Since feature level 5.)
+    /// `host` or `none`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub host_network_only: bool,
     /// True while the machine shuts down, and until its agent has a session again. `trouble` then contains
-    /// the reason for users. (Since feature level 5.)
+    /// the reason for users.
     #[serde(skip_serializing_if = "is_default")]
     pub shutting_down: bool,
-    /// Volume plugins that have answered, by name. (Since feature level 5.)
+    /// Volume plugins that have answered, by name.
     #[serde(skip_serializing_if = "is_default")]
     pub volume_plugins: BTreeMap<String, PluginScope>,
-    /// Running containers of CSI drivers. (Since feature level 5.)
+    /// Running containers of CSI drivers.
     #[serde(skip_serializing_if = "is_default")]
     pub csi_plugins: Vec<CsiPlugin>,
-    /// Ports that every node should publish, but that other processes of this node occupy: `22/tcp`. (Since
-    /// feature level 6.)
+    /// Ports that every node should publish, but that other processes of this node occupy: `22/tcp`.
     #[serde(skip_serializing_if = "is_default")]
     pub taken_ports: Vec<String>,
-    /// True if the machine no longer has `address`, so that other nodes cannot reach it. (Since feature level
-    /// 6.)
+    /// True if the machine no longer has `address`, so that other nodes cannot reach it.
     #[serde(skip_serializing_if = "is_default")]
     pub address_lost: bool,
     /// Source address that a NAT gateway gives the node's connections to the controllers, if it differs from
-    /// `address`. Nodes that are not behind this gateway are in another site (private network). (Since
-    /// feature level 6.)
+    /// `address`. Nodes that are not behind this gateway are in another site (private network).
     #[serde(skip_serializing_if = "is_default")]
     pub translated_address: String,
-    /// Some of the ready nodes whose containers this node does not reach. (Since feature level 6.)
+    /// Some of the ready nodes whose containers this node does not reach.
     #[serde(skip_serializing_if = "is_default")]
     pub unreached_nodes: Vec<NodeId>,
-    /// True if the agent can mount files of a Compose project, which it gets from the cluster. (Since feature
-    /// level 6.)
+    /// True if the agent can mount files of a Compose project, which it gets from the cluster.
     #[serde(skip_serializing_if = "is_default")]
     pub has_project_files: bool,
-    /// True if the agent runs the steps of `pre_start`. (Since feature level 8.)
+    /// True if the agent runs the steps of `pre_start`.
     #[serde(skip_serializing_if = "is_default")]
     pub runs_pre_start: bool,
-    /// True if the agent takes the steps of restore points. (Since feature level 9.)
+    /// True if the agent takes the steps of restore points.
     #[serde(skip_serializing_if = "is_default")]
     pub keeps_points: bool,
-    /// True if the agent can limit published ports to source addresses. (Since feature level 7.)
+    /// True if the agent can limit published ports to source addresses.
     #[serde(skip_serializing_if = "is_default")]
     pub limits_sources: bool,
     /// True if the agent supports volumes for the writable relative paths of a Compose project, such as
-    /// `./data`. (Since feature level 7.)
+    /// `./data`.
     #[serde(skip_serializing_if = "is_default")]
     pub has_directories: bool,
     /// True if the node can take part in the replication of volumes for failover, as the writer or as the
-    /// standby. (Since feature level 7.)
+    /// standby.
     #[serde(skip_serializing_if = "is_default")]
     pub keeps_standbys: bool,
-    /// Id that the kernel has chosen at its start. A client with the same id runs on this machine. (Since
-    /// feature level 7.)
+    /// Id that the kernel has chosen at its start. A client with the same id runs on this machine.
     #[serde(skip_serializing_if = "is_default")]
     pub boot_id: String,
     /// Subnets for which the machine has routes that do not lead to containers. New networks avoid them.
-    /// (Since feature level 7.)
     #[serde(skip_serializing_if = "is_default")]
     pub routed_subnets: Vec<super::Subnet>,
     /// Things that do not work on the node although it runs tasks, by topic. Each text names cause and
-    /// remedy. (Since feature level 7.)
+    /// remedy.
     #[serde(skip_serializing_if = "is_default")]
     pub limitations: BTreeMap<String, String>,
-    /// Optional programs that the machine lacks, by the names of their packages. (Since feature level 8.)
+    /// Optional programs that the machine lacks, by the names of their packages.
     #[serde(skip_serializing_if = "is_default")]
     pub missing_programs: Vec<String>,
-    /// Number on the agent's disk, which grows while that machine is the node. 0 if the disk has none. (Since
-    /// feature level 10.)
+    /// Number on the agent's disk, which grows while that machine is the node. 0 if the disk has none.
     #[serde(skip_serializing_if = "is_default")]
     pub disk_stamp: u64,
-    /// True if `address` is on the interface of a VPN, which encrypts by itself. (Since feature level 10.)
+    /// True if `address` is on the interface of a VPN, which encrypts by itself.
     #[serde(skip_serializing_if = "is_default")]
     pub is_in_vpn: bool,
-    /// Some of the node's `plain_peers` that have answered a packet which it sent through WireGuard. (Since
-    /// feature level 10.)
+    /// Some of the node's `plain_peers` that have answered a packet which it sent through WireGuard.
     #[serde(skip_serializing_if = "is_default")]
     pub working_tunnels: Vec<NodeId>,
-    /// Ports that the machine's firewall admits for nobody, if it rejects by default. (Since feature level
-    /// 10.)
+    /// Ports that the machine's firewall admits for nobody, if it rejects by default.
     #[serde(skip_serializing_if = "is_default")]
     pub closed_ports: Vec<ClosedPorts>,
 }

@@ -5,7 +5,7 @@ use crate::error::InvalidValue;
 use serde::{Deserialize, Serialize};
 use std::{fmt, str::FromStr};
 
-/// Kind of a notice about one volume or path. (Since feature level 9.)
+/// Kind of a notice about one volume or path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum NoticeKind {
     /// It has been written, and no service mounts it any more.

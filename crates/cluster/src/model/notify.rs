@@ -1,4 +1,4 @@
-//! Data types of notifications. (Since feature level 6.)
+//! Data types of notifications.
 //!
 //! A *target* is a notification channel, such as an ntfy topic. Besides its settings, the state has what the
 //! target was already told and its queue of undelivered messages, so that a new leader neither repeats nor
@@ -30,7 +30,7 @@ pub struct TargetSpec {
     /// Owner of the target, whose rights limit what it is told.
     pub owner: super::Principal,
     /// Name of the admin who has added the target. It is recorded because the target outlives the removal of
-    /// that admin. (Since feature level 7.)
+    /// that admin.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub added_by: String,
     /// Stacks about which the target gets messages. If empty, it gets those about all stacks, and about the
@@ -74,7 +74,7 @@ pub struct NotifyTarget {
     pub failure: String,
     /// Time since which all attempts have failed, for at least one recipient.
     pub failing_since: Option<Timestamp>,
-    /// Last messages that it has accepted, the oldest first. (Since feature level 7.)
+    /// Last messages that it has accepted, the oldest first.
     #[serde(skip_serializing_if = "is_default")]
     pub sent: Vector<Arc<SentMessage>>,
 }
@@ -257,8 +257,7 @@ pub enum NotifyChange {
         /// number 0.
         result: Result<u64, String>,
     },
-    /// Records that a message needs no repetition, although some recipients of a target refuse it. (Since
-    /// feature level 7.)
+    /// Records that a message needs no repetition, although some recipients of a target refuse it.
     PartialDelivery {
         /// Name of the target.
         name: String,

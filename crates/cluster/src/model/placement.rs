@@ -36,10 +36,10 @@ pub struct Placement {
     pub platforms: Vec<Platform>,
     /// Choice among suitable nodes.
     pub strategy: Strategy,
-    /// Priority. A task that fits on no node preempts tasks with a lower priority. (Since feature level 6.)
+    /// Priority. A task that fits on no node preempts tasks with a lower priority.
     #[serde(skip_serializing_if = "is_default")]
     pub priority: i32,
-    /// Rules about the nodes of other services. (Since feature level 6.)
+    /// Rules about the nodes of other services.
     #[serde(skip_serializing_if = "is_default")]
     pub affinities: Vec<Affinity>,
 }

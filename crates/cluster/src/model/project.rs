@@ -13,7 +13,7 @@ use std::sync::Arc;
 const OVERHEAD_BYTES: u64 = 64;
 
 /// Chunk of a file, or listing of files. Its id is a keyed digest, and the id of a listing is the version of
-/// its files. (Since feature level 6.)
+/// its files.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProjectContent {
     /// Encrypted bytes.
@@ -24,7 +24,7 @@ pub struct ProjectContent {
     #[serde(default, skip_serializing_if = "is_default")]
     pub parts: Vec<Arc<str>>,
     /// For the listing of a whole project: an encrypted listing of only its Compose files and env files. The
-    /// records of the stack's data keep it when the stack is removed. (Since feature level 9.)
+    /// records of the stack's data keep it when the stack is removed.
     #[serde(default, skip_serializing_if = "is_default")]
     pub outline: Blob,
 }
@@ -39,7 +39,7 @@ impl ProjectContent {
 }
 
 /// Record of a stack that has stored contents. It is separate from the stack, because files are uploaded
-/// before the stack exists, and tasks may still run after its removal. (Since feature level 6.)
+/// before the stack exists, and tasks may still run after its removal.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProjectRecord {
     /// Version of the project as it was last applied; empty if there is none.

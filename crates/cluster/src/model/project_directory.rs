@@ -8,7 +8,7 @@ use super::{ContainerSpec, MountKind, Service, Volume, is_default};
 use crate::ids::NodeId;
 use serde::{Deserialize, Serialize};
 
-/// Settings of a volume that is a path of its stack's project. (Since feature level 7.)
+/// Settings of a volume that is a path of its stack's project.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DirectorySpec {
     /// Path relative to the project's directory: `./data`.
@@ -24,7 +24,6 @@ pub struct DirectorySpec {
     #[serde(default, skip_serializing_if = "is_default")]
     pub node: Option<NodeId>,
     /// True for a single file. Its tasks are spread until one writes to it, because it usually has settings.
-    /// (Since feature level 9.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_file: bool,
 }
@@ -42,7 +41,7 @@ pub enum Binding {
     PerNode,
 }
 
-/// Mount of a directory or a file of the project, or of a path within it. (Since feature level 7.)
+/// Mount of a directory or a file of the project, or of a path within it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DirectoryMount {
     /// Path relative to the project's directory, for users.

@@ -1,6 +1,5 @@
 //! Identity providers: issuers of OpenID Connect identity tokens, with which people and CI jobs log in. A
-//! *login* is the account that such a token creates. "Job" means a job of a CI system here. (Since feature
-//! level 5.)
+//! *login* is the account that such a token creates. "Job" means a job of a CI system here.
 
 use super::{Account, Grant};
 use crate::error::InvalidValue;

@@ -1,5 +1,4 @@
-//! Replicated data of the built-in reverse proxies, which serve HTTP routes by host name. (Since feature
-//! level 5.)
+//! Replicated data of the built-in reverse proxies, which serve HTTP routes by host name.
 //!
 //! It consists of the admin's settings, the TLS certificates of the routes with the keys to obtain them, and
 //! the state of the DNS records that the leader maintains for the routes. "Authority" means a CA.
@@ -30,7 +29,7 @@ pub enum ProxyRecord {
     Certificate(Arc<SiteCertificate>),
     /// A key with which the leader gets certificates.
     Key(Arc<IssuerKey>),
-    /// The A and AAAA records of a name. (Since feature level 7.)
+    /// The A and AAAA records of a name.
     Addresses {
         /// Host name or wildcard.
         host: Arc<str>,
@@ -49,28 +48,27 @@ pub struct ProxySettings {
     /// declarations count then.
     pub ignores_traefik_labels: bool,
     /// True if routers in Traefik's labels inherit settings that they do not state: TLS and a redirect to
-    /// HTTPS, or the options of a Traefik in their stack. (Since feature level 6.)
+    /// HTTPS, or the options of a Traefik in their stack.
     #[serde(skip_serializing_if = "super::is_default")]
     pub prefers_https: bool,
-    /// Settings of Traefik's files, in the form of labels. (Since feature level 6.)
+    /// Settings of Traefik's files, in the form of labels.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub traefik_file: BTreeMap<String, String>,
     /// Label of the nodes that run a proxy, as `KEY` or `KEY=VALUE`; empty for all nodes.
     pub node_label: String,
     /// Address in the local network that one healthy node holds at a time, and that moves when this node
-    /// fails. (Since feature level 6.)
+    /// fails.
     #[serde(skip_serializing_if = "is_default")]
     pub floating_address: Option<Ipv4Addr>,
-    /// Host name of the console; empty for none. (Since feature level 6.)
+    /// Host name of the console; empty for none.
     #[serde(skip_serializing_if = "is_default")]
     pub console_host: String,
     /// Settings for public certificates.
     pub acme: AcmeSettings,
-    /// Domains in which the leader keeps the A and AAAA records of routes. (Since feature level 7.)
+    /// Domains in which the leader keeps the A and AAAA records of routes.
     #[serde(skip_serializing_if = "is_default")]
     pub record_domains: BTreeSet<String>,
-    /// Names whose existing DNS records the leader may replace once, even if it has not created them. (Since
-    /// feature level 7.)
+    /// Names whose existing DNS records the leader may replace once, even if it has not created them.
     #[serde(skip_serializing_if = "is_default")]
     pub takeovers: BTreeSet<String>,
 }
@@ -82,7 +80,7 @@ pub struct HostRecords {
     pub addresses: BTreeSet<IpAddr>,
     /// Result of the last check.
     pub status: RecordStatus,
-    /// Set if the name belongs to a user's route, so that it ends after that route. (Since feature level 8.)
+    /// Set if the name belongs to a user's route, so that it ends after that route.
     #[serde(default, skip_serializing_if = "is_default")]
     pub owner: Option<RecordOwner>,
 }
@@ -155,10 +153,10 @@ pub struct AcmeSettings {
     /// Service that creates the records for DNS-01.
     pub dns: Option<DnsProvider>,
     /// Name servers that are asked for the CNAMEs of the DNS-01 records; empty for the name servers of the
-    /// leader. (Since feature level 6.)
+    /// leader.
     #[serde(skip_serializing_if = "is_default")]
     pub resolvers: Vec<SocketAddr>,
-    /// Customer account to which the authority binds the ACME account. (Since feature level 6.)
+    /// Customer account to which the authority binds the ACME account.
     #[serde(skip_serializing_if = "is_default")]
     pub external_account: Option<ExternalAccount>,
 }
@@ -227,7 +225,7 @@ pub enum DnsApi {
     Httpreq,
     /// Version 4 of Cloudflare's API.
     Cloudflare,
-    /// Dynamic updates of DNS. (Since feature level 6.)
+    /// Dynamic updates of DNS.
     Rfc2136,
 }
 
@@ -265,7 +263,6 @@ pub struct SiteCertificate {
     /// Number of failed attempts since the last success.
     pub failures: u32,
     /// Number of these attempts that the authority has put off, because it was busy or a limit was reached.
-    /// (Since feature level 6.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub postponements: u32,
     /// Reason for the last failure.

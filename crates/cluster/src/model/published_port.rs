@@ -16,7 +16,7 @@ pub struct PublishedPort {
     pub binding: PortBinding,
 }
 
-/// Address and protocol of a published port. (Since feature level 4.)
+/// Address and protocol of a published port.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PortBinding {

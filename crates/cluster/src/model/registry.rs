@@ -73,7 +73,7 @@ pub struct RegistryRoles {
     pub standbys: BTreeSet<RegistryReplica>,
     /// Standbys that have every acknowledged write.
     pub in_sync: BTreeSet<RegistryReplica>,
-    /// Part that only controllers know. (Since feature level 8.)
+    /// Part that only controllers know.
     #[serde(default, skip_serializing_if = "is_default")]
     pub guards: Box<RoleGuards>,
 }

@@ -1,4 +1,4 @@
-//! Releases: the stored changes of a stack. (Since feature level 8.)
+//! Releases: the stored changes of a stack.
 //!
 //! A release stores only what it has replaced. So its whole spec is the present stack, with the later
 //! releases taken back one by one. Scaling is no release, whether a user or the load causes it.
@@ -28,7 +28,7 @@ pub struct Release {
     pub number: u64,
     /// Way in which it was made.
     pub origin: ReleaseOrigin,
-    /// See `StackSpec::is_update`. The origin is then `Apply`. (Since feature level 9.)
+    /// See `StackSpec::is_update`. The origin is then `Apply`.
     #[serde(skip_serializing_if = "is_default")]
     pub is_update: bool,
     /// Name of the user who asked for it; empty if the cluster made it.
@@ -51,7 +51,7 @@ pub struct Release {
     /// Reason for the outcome, for users.
     #[serde(skip_serializing_if = "is_default")]
     pub reason: String,
-    /// For a rollback after a failure: whether a user has accepted it. (Since feature level 9.)
+    /// For a rollback after a failure: whether a user has accepted it.
     #[serde(skip_serializing_if = "is_default")]
     pub acceptance: Option<Acceptance>,
     /// Services that it creates, changes or removes, by their names within the stack.
@@ -62,8 +62,7 @@ pub struct Release {
     /// Earlier settings of the networks that it changes or drops; `None` for one that it adds.
     #[serde(skip_serializing_if = "is_default")]
     pub earlier_networks: BTreeMap<String, Option<NetworkSpec>>,
-    /// Earlier settings of the volumes whose declaration it changes; `None` for one that it adds. (Since
-    /// feature level 9.)
+    /// Earlier settings of the volumes whose declaration it changes; `None` for one that it adds.
     #[serde(skip_serializing_if = "is_default")]
     pub earlier_volumes: BTreeMap<String, Option<VolumeSpec>>,
     /// Volumes that the stack no longer declares.
@@ -72,7 +71,7 @@ pub struct Release {
     /// Earlier version of the stack's project; empty if it had none.
     #[serde(skip_serializing_if = "is_default")]
     pub earlier_project: String,
-    /// Restore point, or the reason why written data has none. (Since feature level 9.)
+    /// Restore point, or the reason why written data has none.
     #[serde(skip_serializing_if = "is_default")]
     pub point: Option<Arc<super::RestorePoint>>,
 }
@@ -218,8 +217,7 @@ impl Baseline {
 }
 
 /// Facts of a service's Compose file that only rollbacks and updates need. A spec that differs in nothing
-/// else is no change. Each `apply` stores `is_default`, and the next change of the service stores all. (Since
-/// feature level 8.)
+/// else is no change. Each `apply` stores `is_default`, and the next change of the service stores all.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RollbackHints {
@@ -227,15 +225,14 @@ pub struct RollbackHints {
     pub is_default: bool,
     /// True if the image is the project's own build.
     pub is_built: bool,
-    /// Image on which that build is based, as its `FROM` names it; empty if that is unknown. (Since feature
-    /// level 9.)
+    /// Image on which that build is based, as its `FROM` names it; empty if that is unknown.
     #[serde(skip_serializing_if = "is_default")]
     pub base_image: String,
     /// True if the file names the digest of the image, so that `wharf update STACK` leaves it alone. Each
-    /// `apply` stores it. (Since feature level 9.)
+    /// `apply` stores it.
     #[serde(skip_serializing_if = "is_default")]
     pub is_pinned: bool,
-    /// True if the release goes without a restore point. Only commands have it. (Since feature level 9.)
+    /// True if the release goes without a restore point. Only commands have it.
     #[serde(skip_serializing_if = "is_default")]
     pub skips_point: bool,
 }

@@ -1,5 +1,5 @@
 //! Restore points: the data of a stack at one moment, before a release has changed an image
-//! (docs/adr/0059-a-release-takes-a-restore-point.md). (Since feature level 9.)
+//! (docs/adr/0059-a-release-takes-a-restore-point.md).
 //!
 //! ```text
 //!  update:        Preparing ---------------> Taking -----------------------------> Open --> Expired
@@ -129,7 +129,7 @@ pub enum PointStep {
 pub struct PointData {
     /// Volume or absolute path.
     pub data: DataId,
-    /// Id of the volume, until its removal deletes this part of the point. (Since feature level 10.)
+    /// Id of the volume, until its removal deletes this part of the point.
     #[serde(default, skip_serializing_if = "is_default")]
     pub volume: Option<VolumeId>,
     /// Node that has the data, and keeps the point.

@@ -28,10 +28,10 @@ pub struct UpdateConfig {
     /// Order of stopping the old task and starting the new one.
     pub order: Order,
     /// True if a user has explicitly set `monitor` to its default value. Any other value is known to be a
-    /// user's choice. The difference matters for `batch_time`. (Since feature level 5.)
+    /// user's choice. The difference matters for `batch_time`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub chose_default_monitor: bool,
-    /// Time that a new task has to become healthy, if a user has chosen it. (Since feature level 8.)
+    /// Time that a new task has to become healthy, if a user has chosen it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub start_deadline: Option<Millis>,
 }
@@ -108,14 +108,14 @@ pub struct Rollout {
     pub since: Timestamp,
     /// Reason, for users.
     pub message: Arc<str>,
-    /// True if the cluster has started this rollback, because an update failed. (Since feature level 5.)
+    /// True if the cluster has started this rollback, because an update failed.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_automatic: bool,
     /// Template versions that have run as canaries, and were not promoted. They include `to` until its
-    /// promotion. (Since feature level 6.)
+    /// promotion.
     #[serde(default, skip_serializing_if = "is_default")]
     pub canary_versions: Vec<u64>,
-    /// Cause of a rollback, if it is known. (Since feature level 7.)
+    /// Cause of a rollback, if it is known.
     #[serde(default, skip_serializing_if = "is_default")]
     pub cause: Option<RollbackCause>,
     /// True if a user has accepted an automatic rollback, by applying the stack with the version to which the

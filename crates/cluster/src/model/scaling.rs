@@ -170,12 +170,11 @@ pub struct ScalingHistory {
     pub changes: Vec<ScalingChange>,
     /// Reason why the number does not follow the load now.
     pub obstacle: Option<ScalingObstacle>,
-    /// Reason why a service that can sleep is awake, for users; otherwise empty. (Since feature level 7.)
+    /// Reason why a service that can sleep is awake, for users; otherwise empty.
     #[serde(skip_serializing_if = "is_default")]
     pub awake_reason: String,
     /// True if the service has fallen asleep after a task has run, and was not stopped since. It stands for
-    /// the tasks that sleep has removed. No release can tell that, because sleep changes no spec. (Since
-    /// feature level 7.)
+    /// the tasks that sleep has removed. No release can tell that, because sleep changes no spec.
     #[serde(skip_serializing_if = "is_default")]
     pub has_slept: bool,
 }
@@ -208,7 +207,7 @@ pub enum ScalingObstacle {
     PausedUpdate,
     /// Sleeping or the target for requests needs a route.
     NoRoute,
-    /// A canary waits for its verdict. (Since feature level 7.)
+    /// A canary waits for its verdict.
     Canary,
 }
 

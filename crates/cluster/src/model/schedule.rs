@@ -20,7 +20,7 @@ pub struct Schedule {
     pub overlap: Overlap,
     /// Longest delay with which an execution still starts; `None` means any.
     pub start_deadline: Option<Millis>,
-    /// True if no execution starts. (Since feature level 6.)
+    /// True if no execution starts.
     #[serde(skip_serializing_if = "is_default")]
     pub suspended: bool,
 }
@@ -56,10 +56,10 @@ pub struct Execution {
     /// this execution, up to the first task of the next execution. If `slot` is set, only the tasks of that
     /// slot count.
     pub first_task: Option<TaskId>,
-    /// Slot in which an execution with parameters runs; `None` until it starts. (Since feature level 6.)
+    /// Slot in which an execution with parameters runs; `None` until it starts.
     #[serde(default, skip_serializing_if = "is_default")]
     pub slot: Option<u32>,
-    /// Values of the job's parameters. (Since feature level 6.)
+    /// Values of the job's parameters.
     #[serde(default, skip_serializing_if = "is_default")]
     pub values: Arc<Values>,
 }
@@ -94,8 +94,8 @@ pub enum ExecutionState {
     /// The execution was due, but has not started.
     Skipped,
     /// The execution is queued, because the job already runs as many executions as it may, or earlier ones
-    /// are waiting. (Since feature level 6.)
+    /// are waiting.
     Waiting,
-    /// A user has ended the execution. (Since feature level 6.)
+    /// A user has ended the execution.
     Cancelled,
 }

@@ -82,15 +82,15 @@ pub struct ServiceSpec {
     pub update: UpdateConfig,
     /// Settings for rollbacks.
     pub rollback: UpdateConfig,
-    /// Facts of the Compose file that decide whether a release is rolled back. (Since feature level 8.)
+    /// Facts of the Compose file that decide whether a release is rolled back.
     #[serde(skip_serializing_if = "is_default")]
     pub rollback_hints: super::RollbackHints,
-    /// Set if an update begins with canaries. (Since feature level 6.)
+    /// Set if an update begins with canaries.
     #[serde(skip_serializing_if = "is_default")]
     pub canary: Option<Canary>,
     /// Addresses under which other services reach this one: a virtual IP, or the addresses of its tasks.
     pub endpoint_mode: EndpointMode,
-    /// Set if the cluster chooses the number in `mode` by the load. (Since feature level 6.)
+    /// Set if the cluster chooses the number in `mode` by the load.
     #[serde(skip_serializing_if = "is_default")]
     pub scale: Option<Box<super::ScalePolicy>>,
     /// True if a connection to a port that is published on every node goes to a task on the node that
@@ -98,10 +98,10 @@ pub struct ServiceSpec {
     #[serde(skip_serializing_if = "is_default")]
     pub local_traffic: bool,
     /// Addresses that may connect to its published ports. They are not in the template, so that a change
-    /// replaces no task and a rollback does not remove them. (Since feature level 7.)
+    /// replaces no task and a rollback does not remove them.
     #[serde(skip_serializing_if = "is_default")]
     pub allowed_sources: AllowedSources,
-    /// Origin of the template's restart policy. (Since feature level 10.)
+    /// Origin of the template's restart policy.
     #[serde(skip_serializing_if = "is_default")]
     pub restart_origin: super::RestartOrigin,
     /// Set if the service is a run.
@@ -112,23 +112,21 @@ pub struct ServiceSpec {
     pub depends_on: BTreeMap<String, Dependency>,
     /// Settings (JSON) that a client of Docker's API has sent, and that Wharf would return in another form.
     /// They are kept so that the client reads back what it wrote. Empty unless such a client manages the
-    /// service. (Since feature level 4.)
+    /// service.
     // Stored under this name, so that other versions can read the field.
     #[serde(rename = "posted", skip_serializing_if = "is_default")]
     pub docker_settings: String,
-    /// Times at which a job is executed; `None` if it is executed when it is created or changed. (Since
-    /// feature level 5.)
+    /// Times at which a job is executed; `None` if it is executed when it is created or changed.
     #[serde(skip_serializing_if = "is_default")]
     pub schedule: Option<Schedule>,
-    /// Service of the same stack whose labels declare this job. The job is removed with it. (Since feature
-    /// level 5.)
+    /// Service of the same stack whose labels declare this job. The job is removed with it.
     #[serde(skip_serializing_if = "is_default")]
     pub declared_by: Option<String>,
     /// Environment variables that a user sets for each run of a job. Such a job runs only on request, with
-    /// one slot for each run. (Since feature level 6.)
+    /// one slot for each run.
     #[serde(skip_serializing_if = "is_default")]
     pub parameters: BTreeSet<String>,
-    /// Set if the service follows new images. (Since feature level 6.)
+    /// Set if the service follows new images.
     #[serde(skip_serializing_if = "is_default")]
     pub image_policy: Option<Box<ImagePolicy>>,
     /// Writer of the last change.
@@ -176,12 +174,12 @@ pub struct Run {
     /// True if the service is removed when its task has ended, or its container has exited.
     pub remove: bool,
     /// True if it was created at the Docker socket of its node instead of by a client of the cluster. The
-    /// node gets no credentials of the cluster for it. (Since feature level 4.)
+    /// node gets no credentials of the cluster for it.
     // Stored under this name, so that other versions can read the field.
     #[serde(rename = "local", skip_serializing_if = "is_default")]
     pub created_by_node_user: bool,
     /// True if it is a *one-off*: it has the settings of a stack's service, as with `docker compose run`. The
-    /// labels of its spec name that service. (Since feature level 8.)
+    /// labels of its spec name that service.
     #[serde(skip_serializing_if = "is_default")]
     pub is_one_off: bool,
 }
@@ -256,45 +254,45 @@ pub struct Service {
     pub templates: OrdMap<u64, TemplateVersion>,
     /// Current or last rollout.
     pub rollout: Option<Rollout>,
-    /// Last change of the template. (Since feature level 7.)
+    /// Last change of the template.
     #[serde(default, skip_serializing_if = "is_default")]
     pub change: super::ChangeRecord,
     /// Reasons why tasks have no node, by template version.
     pub unplaced: OrdMap<u64, Arc<str>>,
-    /// Versions in `unplaced` whose tasks only wait for a dependency. (Since feature level 6.)
+    /// Versions in `unplaced` whose tasks only wait for a dependency.
     #[serde(default, skip_serializing_if = "is_default")]
     pub waits: Vec<u64>,
     /// True if the service is being removed. It is deleted once its tasks have stopped.
     pub removing: bool,
-    /// True if the service's anonymous volumes are removed together with it. (Since feature level 4.)
+    /// True if the service's anonymous volumes are removed together with it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub removes_volumes: bool,
-    /// Set while a person has stopped the service. See `State::is_stopped`. (Since feature level 9.)
+    /// Set while a person has stopped the service. See `State::is_stopped`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub stop: Option<super::Stop>,
     /// Image that the service had when the cluster began to record whether a file names a digest, or that
-    /// an old client has applied. For this image that is unknown. (Since feature level 9.)
+    /// an old client has applied. For this image that is unknown.
     #[serde(default, skip_serializing_if = "is_default")]
     pub image_before_pins: Option<String>,
     /// Database ports of the container that were open to everybody before an upgrade or an adoption. They
-    /// stay open until the service names its clients. (Since feature level 10.)
+    /// stay open until the service names its clients.
     #[serde(default, skip_serializing_if = "is_default")]
     pub inherited_ports: BTreeSet<u16>,
     /// Creation time.
     pub created: Timestamp,
     /// Time of the last change of the spec, or of the start of the removal.
     pub updated: Timestamp,
-    /// Results of the checks for new images. (Since feature level 6.)
+    /// Results of the checks for new images.
     #[serde(default, skip_serializing_if = "is_default")]
     pub image_history: Arc<ImageHistory>,
-    /// Changes of the number of tasks by the load. (Since feature level 6.)
+    /// Changes of the number of tasks by the load.
     #[serde(default, skip_serializing_if = "is_default")]
     pub scaling: Arc<super::ScalingHistory>,
-    /// Latest executions of a job with a schedule or with parameters, oldest first. (Since feature level 5.)
+    /// Latest executions of a job with a schedule or with parameters, oldest first.
     #[serde(default, skip_serializing_if = "is_default")]
     pub executions: Vec<Execution>,
     /// Time up to which the schedule is handled. An execution that was due by then does not start any more,
-    /// so none starts twice. (Since feature level 5.)
+    /// so none starts twice.
     #[serde(default, skip_serializing_if = "is_default")]
     pub handled_until: Timestamp,
     /// Index of the volumes whose `image_mount` names this service, by slot and name.
@@ -411,11 +409,11 @@ pub struct TemplateVersion {
     /// Writer of these settings.
     #[serde(default, skip_serializing_if = "is_default")]
     pub author: Author,
-    /// Rules of the published ports when this version was last the current one. (Since feature level 7.)
+    /// Rules of the published ports when this version was last the current one.
     #[serde(default, skip_serializing_if = "is_default")]
     pub allowed_sources: AllowedSources,
     /// Route labels of the service that name the ports of this version's tasks. Empty if the service's
-    /// present labels do. (Since feature level 8.)
+    /// present labels do.
     #[serde(default, skip_serializing_if = "is_default")]
     pub route_labels: BTreeMap<String, String>,
     /// Creation time.

@@ -4,7 +4,7 @@ use super::is_default;
 use serde::{Deserialize, Serialize};
 
 /// Services of the same stack whose namespaces a task uses. A task in slot 3 uses the namespaces of the other
-/// service's task in slot 3. (Since feature level 4.)
+/// service's task in slot 3.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SharedNamespaces {

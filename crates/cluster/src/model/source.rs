@@ -1,4 +1,4 @@
-//! Data types of GitOps. (Since feature level 6.)
+//! Data types of GitOps.
 //!
 //! A `Source` is a Git repository that the leader polls. It has a `SourceStack` for its main stack, and one
 //! for each *preview*, the separate stack of a branch. Each new commit becomes a `Deployment`. After a commit
@@ -120,14 +120,14 @@ pub struct Source {
     pub skipped_branches: Vec<String>,
     /// Creation time.
     pub created: Timestamp,
-    /// Certificates of the authorities of the repository's server and of the forge. (Since feature level 7.)
+    /// Certificates of the authorities of the repository's server and of the forge.
     #[serde(skip_serializing_if = "is_default")]
     pub ca_pem: String,
     /// Time for which the volumes of a preview are kept after its stack is removed; `None` keeps them for
-    /// ever. (Since feature level 7.)
+    /// ever.
     #[serde(skip_serializing_if = "is_default")]
     pub keep_preview_data: Option<Millis>,
-    /// Previews whose stacks were removed, by name. (Since feature level 7.)
+    /// Previews whose stacks were removed, by name.
     #[serde(skip_serializing_if = "is_default")]
     pub former_previews: BTreeMap<Arc<str>, FormerPreview>,
 }
@@ -191,7 +191,7 @@ pub struct Trial {
     pub fallback: Option<Arc<StackSpec>>,
     /// Value of [`SourceStack::services`] before the trial. A rollback restores it.
     pub earlier_services: Option<ServiceSpecs>,
-    /// Phase. (Since feature level 7.)
+    /// Phase.
     #[serde(default, skip_serializing_if = "super::is_default")]
     pub phase: TrialPhase,
     /// Number of the first release that belongs to the trial; `None` if the trial began below feature level
@@ -273,13 +273,12 @@ pub struct Deployment {
     /// is `None`, and they follow the first line of `message`. `DeploymentMessage::of` reads both forms.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub details: Option<String>,
-    /// True if it waits or was refused, because it would only repeat an earlier deployment. (Since feature
-    /// level 9.)
+    /// True if it waits or was refused, because it would only repeat an earlier deployment.
     #[serde(skip_serializing_if = "is_default")]
     pub is_repetition: bool,
     /// Changes in its plan without values, and the notes and warnings about it.
     pub changes: Vec<String>,
-    /// The warnings of its plan. (Since feature level 9.)
+    /// The warnings of its plan.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
     /// Encrypted plan that waits for approval, or has been approved.
@@ -291,7 +290,7 @@ pub struct Deployment {
     pub builds: BTreeMap<String, String>,
     /// True if a user has asked for it. It then also undoes changes by hand.
     pub is_requested: bool,
-    /// True if that user accepts a loss that the commit's files do not show. (Since feature level 9.)
+    /// True if that user accepts a loss that the commit's files do not show.
     #[serde(skip_serializing_if = "is_default")]
     pub accepts_loss: bool,
     /// Creation time.

@@ -29,20 +29,16 @@ pub struct StackSpec {
     /// Configs, by full name.
     #[serde(default, skip_serializing_if = "is_default")]
     pub configs: BTreeMap<String, FileSpec>,
-    /// Version of the stored project from which this spec was loaded; empty if there is none. (Since feature
-    /// level 6.)
+    /// Version of the stored project from which this spec was loaded; empty if there is none.
     #[serde(default, skip_serializing_if = "is_default")]
     pub project: String,
-    /// Stopped services that start although they may not change, as with `docker compose up`. (Since feature
-    /// level 9.)
+    /// Stopped services that start although they may not change, as with `docker compose up`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub started: Vec<String>,
-    /// True if the client does not tell which digests are from the file, as before version 0.2. (Since
-    /// feature level 9.)
+    /// True if the client does not tell which digests are from the file, as before version 0.2.
     #[serde(default, skip_serializing_if = "is_default")]
     pub hides_pins: bool,
-    /// True if a user has changed some services of the stored stack, without its files. (Since feature level
-    /// 9.)
+    /// True if a user has changed some services of the stored stack, without its files.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_update: bool,
 }
@@ -79,11 +75,10 @@ pub struct Stack {
     pub created: Timestamp,
     /// Time of the last change.
     pub updated: Timestamp,
-    /// Latest releases, oldest first. (Since feature level 8.)
+    /// Latest releases, oldest first.
     #[serde(default, skip_serializing_if = "is_default")]
     pub releases: Vec<Arc<super::Release>>,
-    /// Last build of a client, if it has failed. A release of a file or a commit ends it. (Since feature
-    /// level 9.)
+    /// Last build of a client, if it has failed. A release of a file or a commit ends it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub failed_build: Option<Arc<FailedBuild>>,
 }

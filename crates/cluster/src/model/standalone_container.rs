@@ -1,5 +1,5 @@
 //! Standalone containers: settings and state of containers that are created through Docker's API. They exist
-//! until they are removed, and can be started several times. (Since feature level 4.)
+//! until they are removed, and can be started several times.
 
 use super::{Blob, ContainerSpec, is_default, keywords::Keyword};
 use crate::ids::Timestamp;
@@ -22,8 +22,7 @@ pub struct Lifecycle {
     /// Part of these settings that lists of containers show (JSON).
     #[serde(skip_serializing_if = "is_default")]
     pub summary: Blob,
-    /// Name by which the client has chosen the image. The spec may have only the image's id. (Since feature
-    /// level 10.)
+    /// Name by which the client has chosen the image. The spec may have only the image's id.
     #[serde(skip_serializing_if = "is_default")]
     pub image_name: String,
 }

@@ -1,4 +1,4 @@
-//! Data types for the asynchronous replication of volumes. (All since feature level 7.)
+//! Data types for the asynchronous replication of volumes.
 //!
 //! The *writer* is the node whose tasks use a volume. In each *round*, it sends the changes to the *standby*
 //! node. A *handover* swaps the roles after a last round, and loses nothing. A *takeover* replaces a lost
@@ -77,11 +77,11 @@ pub struct Standby {
     /// Present while the copy is too old. The age of a healthy copy is not replicated, because it changes
     /// with each round.
     pub delay: Option<StandbyDelay>,
-    /// Further node that renews the writer's lease. (Since feature level 8.)
+    /// Further node that renews the writer's lease.
     #[serde(default, skip_serializing_if = "is_default")]
     pub arbiter: Option<StandbyArbiter>,
     /// Last round of a standby, as of the last time when a node was silent or the roles changed. The writer's
-    /// data has to descend from it. (Since feature level 8.)
+    /// data has to descend from it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub known_round: Option<KnownRound>,
 }
@@ -116,7 +116,7 @@ pub struct StandbyDelay {
     pub loss: Option<Millis>,
     /// Cause, for users.
     pub reason: String,
-    /// Kind of the cause. (Since feature level 9.)
+    /// Kind of the cause.
     #[serde(default, skip_serializing_if = "is_default")]
     pub cause: Option<DelayCause>,
 }
@@ -152,7 +152,7 @@ pub struct Failover {
     /// Name of the snapshot in which the previous writer keeps its data when it returns.
     pub snapshot: String,
     /// True if the previous writer had older data than the new one, so that `loss` says nothing about its
-    /// data. (Since feature level 8.)
+    /// data.
     #[serde(default, skip_serializing_if = "is_default")]
     pub was_outdated: bool,
 }
@@ -186,14 +186,13 @@ pub struct StandbyHistory {
     /// has been assigned to no node or unit since. It must not start empty.
     #[serde(skip_serializing_if = "is_default")]
     pub expects_data: bool,
-    /// Order of the unit that a recovery has dissolved, until the volume is in a unit again. (Since feature
-    /// level 8.)
+    /// Order of the unit that a recovery has dissolved, until the volume is in a unit again.
     #[serde(skip_serializing_if = "is_default")]
     pub ended_order: Option<Arc<StandbyOrder>>,
     /// Epochs whose copies older agents have to save. It does not change from feature level 8 on.
     #[serde(skip_serializing_if = "is_default")]
     pub abandoned_epochs: Range<u64>,
-    /// Data that the volume has left last, from its first failover on. (Since feature level 8.)
+    /// Data that the volume has left last, from its first failover on.
     #[serde(skip_serializing_if = "is_default")]
     pub left_last: Option<Arc<LeftData>>,
 }
@@ -238,13 +237,13 @@ pub enum StandbyStep {
     /// Makes the standby the writer. The fields are the same as in [`Failover`], and have no meaning in a
     /// handover.
     Promote { copied: Timestamp, loss: Millis },
-    /// Makes this node the arbiter. (The steps about arbiters exist since feature level 8.)
+    /// Makes this node the arbiter.
     ChooseArbiter(NodeId),
     /// Tells the writer not to ask the arbiter any more.
     DismissArbiter,
     /// Records that the writer has stored the dismissal.
     ForgetArbiter,
-    /// Records the last round of the standby. (Since feature level 8.)
+    /// Records the last round of the standby.
     RecordRound(KnownRound),
 }
 

@@ -64,42 +64,38 @@ pub struct Task {
     pub connections: Connections,
     /// True if the node of the task went down while the task should run, and another task fills the slot. If
     /// the node comes back, one of the two tasks is kept. Until then the task does not count as wanted, but
-    /// its agent does not stop it. (Since feature level 4.)
+    /// its agent does not stop it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub lost: bool,
-    /// Node on which tasks were preempted for this task. Cleared when this task is placed. (Since feature
-    /// level 6.)
+    /// Node on which tasks were preempted for this task. Cleared when this task is placed.
     #[serde(default, skip_serializing_if = "is_default")]
     pub claimed_node: Option<NodeId>,
-    /// Devices and shared namespaces that the task got on its node. (Since feature level 4.)
+    /// Devices and shared namespaces that the task got on its node.
     // Stored under this name, so that other versions can read the field.
     #[serde(default, rename = "grant", skip_serializing_if = "is_default")]
     pub allocation: Option<Arc<Allocation>>,
     /// Time when the task was asked to stop; 0 if it was not. The tasks that it depends on are stopped once
-    /// it has ended, but they wait only for a limited time after this moment. (Since feature level 4.)
+    /// it has ended, but they wait only for a limited time after this moment.
     #[serde(default, skip_serializing_if = "is_default")]
     pub stopping: Timestamp,
     /// Number of consecutive restarts that led to this task: each time, the previous task of the slot had the
-    /// same template and ended by itself. (Since feature level 4.)
+    /// same template and ended by itself.
     #[serde(default, skip_serializing_if = "is_default")]
     pub restarts: u32,
     /// True if a rebalancing has created the task on a better node. The previous task of the slot continues
-    /// until this one can take over. (Since feature level 6.)
+    /// until this one can take over.
     #[serde(default, skip_serializing_if = "is_default")]
     pub rebalances: bool,
-    /// Fixed addresses in the networks that the task joined while it ran, by full name. (Since feature level
-    /// 4.)
+    /// Fixed addresses in the networks that the task joined while it ran, by full name.
     #[serde(default, skip_serializing_if = "is_default")]
     pub fixed_addresses: OrdMap<Arc<str>, Ipv4Addr>,
-    /// Why the cluster has stopped the task; `None` if it was not stopped, or ended before. (Since feature
-    /// level 5.)
+    /// Why the cluster has stopped the task; `None` if it was not stopped, or ended before.
     #[serde(default, skip_serializing_if = "is_default")]
     pub stop_reason: Option<StopReason>,
-    /// Move to another node that has not ended. (Since feature level 5.)
+    /// Move to another node that has not ended.
     #[serde(default, skip_serializing_if = "is_default")]
     pub moving: Option<Arc<TaskMove>>,
-    /// Entries of `status.addresses` that the task has kept when it was moved from another node. (Since
-    /// feature level 5.)
+    /// Entries of `status.addresses` that the task has kept when it was moved from another node.
     #[serde(default, skip_serializing_if = "is_default")]
     pub kept_addresses: Vec<(u32, Ipv4Addr)>,
 }
@@ -142,20 +138,20 @@ pub enum StopReason {
     VolumeHeld,
     /// The task used namespaces of another task, which has stopped.
     NamespacesLost,
-    /// A task of this service has a higher priority, and needs the capacity. (Since feature level 6.)
+    /// A task of this service has a higher priority, and needs the capacity.
     #[serde(rename = "Displaced")]
     Preempted(ServiceId),
     /// Another task has the slot.
     Surplus,
-    /// The task was to replace a lost one, whose node has returned. (Since feature level 6.)
+    /// The task was to replace a lost one, whose node has returned.
     Withdrawn,
-    /// A rebalancing has started its successor on a better node. (Since feature level 6.)
+    /// A rebalancing has started its successor on a better node.
     Rebalanced,
-    /// The node could not prepare the task, because of a full disk, for example. (Since feature level 6.)
+    /// The node could not prepare the task, because of a full disk, for example.
     NodeTroubled,
-    /// The run of a job with a schedule no longer needs the task. (Since feature level 6.)
+    /// The run of a job with a schedule no longer needs the task.
     RunEnded,
-    /// The service was stopped. The slot gets its next task at the start. (Since feature level 9.)
+    /// The service was stopped. The slot gets its next task at the start.
     ServiceStopped,
 }
 
@@ -258,38 +254,33 @@ pub struct TaskStatus {
     pub paused: bool,
     /// State of a standalone container (of `docker run` or `docker create`), whose program can be started
     /// again. The task is then `running` from the container's preparation until its removal, and `exit`,
-    /// `started`, `pid`, `ports` and `addresses` belong to the current or last start. (Since feature level
-    /// 4.)
+    /// `started`, `pid`, `ports` and `addresses` belong to the current or last start.
     #[serde(default, skip_serializing_if = "is_default")]
     pub container: Option<Arc<ContainerState>>,
     /// True if the task failed because its node was in trouble: its disk was full, or its machine shut down.
-    /// Such a failure says nothing about the service. (Since feature level 5.)
+    /// Such a failure says nothing about the service.
     #[serde(default, skip_serializing_if = "is_default")]
     pub node_trouble: bool,
     /// True if the task fails its health check: the agent has stopped it, or it is `Starting` and goes on.
-    /// (Since feature level 6.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub unhealthy: bool,
-    /// True if the node has reported that the task ended before its program was started. (Since feature level
-    /// 6.)
+    /// True if the node has reported that the task ended before its program was started.
     #[serde(default, skip_serializing_if = "is_default")]
     pub never_started: bool,
-    /// Lowest TCP port that the image exposes, for routes that name no port. (Since feature level 5.)
+    /// Lowest TCP port that the image exposes, for routes that name no port.
     #[serde(default, skip_serializing_if = "is_default")]
     pub exposed_port: Option<u16>,
     /// True if the node has reported on the volumes of the task's image, so that the slot may have data
-    /// there. (Since feature level 8.)
+    /// there.
     #[serde(default, skip_serializing_if = "is_default")]
     pub has_image_volumes: bool,
     /// True if the task has written to a volume of its image whose data does not follow it to another node.
-    /// (Since feature level 8.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub has_unkept_writes: bool,
     /// True if the task was `starting` before it ran, as it is during hooks, and until a health check passes.
-    /// (Since feature level 8.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub was_starting: bool,
-    /// Troubles of a task that goes on. (Since feature level 9.)
+    /// Troubles of a task that goes on.
     #[serde(default, skip_serializing_if = "is_default")]
     pub hindrances: Hindrances,
 }

@@ -20,7 +20,7 @@ pub struct TaskTemplate {
     /// replaced without another change.
     pub restarted: u64,
     /// Counter that a client raises for new containers with only the files of their image. That counts as a
-    /// restart too. (Since feature level 10.)
+    /// restart too.
     #[serde(skip_serializing_if = "is_default")]
     pub recreated: u64,
 }

@@ -23,24 +23,23 @@ pub struct VolumeSpec {
     /// True if the stack neither creates nor removes the volume.
     pub external: bool,
     /// Options of the plugin. Without a plugin, the mount options `type`, `o` and `device`, as for Docker's
-    /// `local` driver. A plain directory has none, or only its limit `size`. (`size` since feature level 5.)
+    /// `local` driver. A plain directory has none, or only its limit `size`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub options: BTreeMap<String, String>,
-    /// Name of the volume plugin; empty for the driver `local`. (Since feature level 5.)
+    /// Name of the volume plugin; empty for the driver `local`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub driver: String,
-    /// Settings for backups. (Since feature level 5.)
+    /// Settings for backups.
     #[serde(default, skip_serializing_if = "is_default")]
     pub backup: Option<Arc<BackupPolicy>>,
-    /// Settings for a CSI driver. They are optional: `driver` may name a CSI driver without them. (Since
-    /// feature level 5.)
+    /// Settings for a CSI driver. They are optional: `driver` may name a CSI driver without them.
     #[serde(default, skip_serializing_if = "is_default")]
     pub csi: Option<Arc<CsiSpec>>,
     /// Present for a project volume, which stands for a relative path of its stack's Compose file, such as
-    /// `./data`. (Since feature level 7.)
+    /// `./data`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub directory: Option<Arc<DirectorySpec>>,
-    /// Settings for a copy on a second node. (Since feature level 7.)
+    /// Settings for a copy on a second node.
     #[serde(default, skip_serializing_if = "is_default")]
     pub standby: Option<super::StandbyPolicy>,
 }
@@ -124,9 +123,9 @@ pub struct Volume {
     /// level 10.
     pub id: Option<VolumeId>,
     /// Names that it had before it was undeleted under another one, the first one first. Its backups of that
-    /// time are stored under them. (Since feature level 10.)
+    /// time are stored under them.
     pub former_names: Vec<Arc<str>>,
-    /// Nodes on which it was before. They may still have restore points of it. (Since feature level 10.)
+    /// Nodes on which it was before. They may still have restore points of it.
     pub former_homes: BTreeSet<NodeId>,
     /// Settings.
     pub spec: VolumeSpec,
@@ -139,27 +138,24 @@ pub struct Volume {
     /// Creation time.
     pub created: Timestamp,
     /// True if the volume is known only because a node reported its data. The next stack that declares the
-    /// volume determines its settings. (Since feature level 4.)
+    /// volume determines its settings.
     pub found: bool,
-    /// Move to another node. No task may use the volume until the move has ended. (Since feature level 4.)
+    /// Move to another node. No task may use the volume until the move has ended.
     pub moving: Option<VolumeMove>,
-    /// True if the volume's plugin has [`PluginScope::Global`], so that all nodes see the same data. (Since
-    /// feature level 5.)
+    /// True if the volume's plugin has [`PluginScope::Global`], so that all nodes see the same data.
     pub global: bool,
     /// Number of the *hold* on the volume, if there is one. A hold keeps all tasks away while an operation
     /// such as a restore copies or replaces the data. The operation releases its volumes by this number.
-    /// (Since feature level 5.)
     pub hold: Option<u64>,
-    /// Last backups. (Since feature level 5.)
+    /// Last backups.
     pub backups: BackupHistory,
-    /// Progress in a CSI driver, from the first use on. `data` then has no home. (Since feature level 5.)
+    /// Progress in a CSI driver, from the first use on. `data` then has no home.
     pub csi: Option<Arc<CsiVolume>>,
-    /// State of its replication to a second node, the standby, if it has one or is to get one. (Since feature
-    /// level 7.)
+    /// State of its replication to a second node, the standby, if it has one or is to get one.
     pub standby: Option<Arc<super::Standby>>,
-    /// Past changes to its standby. (Since feature level 7.)
+    /// Past changes to its standby.
     pub standby_history: super::StandbyHistory,
-    /// Present if the volume has the data at a path that only an image declares. (Since feature level 8.)
+    /// Present if the volume has the data at a path that only an image declares.
     pub image_mount: Option<Arc<super::ImageMount>>,
 }
 
@@ -198,8 +194,7 @@ pub struct NodeVolumes {
     // Stored under this name, so that other versions can read the field.
     #[serde(rename = "discarded", skip_serializing_if = "is_default")]
     pub to_delete: BTreeMap<Arc<str>, Option<u64>>,
-    /// Volumes in `to_delete` that live on elsewhere, so that their snapshots stay on this node. (Since
-    /// feature level 8.)
+    /// Volumes in `to_delete` that live on elsewhere, so that their snapshots stay on this node.
     #[serde(skip_serializing_if = "is_default")]
     pub keeps_snapshots: BTreeSet<Arc<str>>,
     /// True if the agent has not reported its volumes since the cluster was restored from a backup. The node
@@ -207,14 +202,14 @@ pub struct NodeVolumes {
     #[serde(rename = "unheard", skip_serializing_if = "is_default")]
     pub awaits_report: bool,
     /// In a restored cluster, the volumes in `held` that the node already had at its first report. The state
-    /// may have forgotten their tasks. `None` stands for all. (Since feature level 9.)
+    /// may have forgotten their tasks. `None` stands for all.
     #[serde(skip_serializing_if = "is_default")]
     pub held_since_restore: Option<Arc<BTreeSet<Arc<str>>>>,
-    /// True if the agent can keep deleted volumes. (Since feature level 9.)
+    /// True if the agent can keep deleted volumes.
     #[serde(skip_serializing_if = "is_default")]
     pub keeps_deleted: bool,
     /// Files that both a new version of the Compose project and a container have changed, by the name of
-    /// their volume. (Since feature level 7.)
+    /// their volume.
     #[serde(skip_serializing_if = "is_default")]
     pub conflicts: BTreeMap<Arc<str>, Vec<String>>,
 }

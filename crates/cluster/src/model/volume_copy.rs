@@ -1,5 +1,4 @@
 //! Copies of a volume's data, as nodes report them (docs/adr/0053-the-node-decides-whether-a-copy-goes.md).
-//! (All since feature level 8.)
 //!
 //! A *round* is a snapshot that the writer of a volume has sent to its standby. The *ancestors* of some data
 //! are rounds from which it has developed, so that their copies have no write that it lacks.

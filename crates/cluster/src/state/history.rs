@@ -28,11 +28,10 @@ pub struct Record {
     pub action: Arc<str>,
     /// Details, if any.
     pub message: Arc<str>,
-    /// Number of earlier events with the same content whose records this one replaced. (Since feature level
-    /// 4.)
+    /// Number of earlier events with the same content whose records this one replaced.
     #[serde(default, skip_serializing_if = "is_default")]
     pub repeated: u32,
-    /// Stack of the object at that time, unless its name contains it. (Since feature level 6.)
+    /// Stack of the object at that time, unless its name contains it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub stack: Option<Arc<str>>,
 }

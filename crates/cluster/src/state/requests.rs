@@ -33,10 +33,9 @@ pub enum Reply {
     Node(NodeId),
     /// Id of the new controller.
     Controller(ControllerId),
-    /// Id of the service that was created or changed alone, or of a new standalone container. (Since feature
-    /// level 4.)
+    /// Id of the service that was created or changed alone, or of a new standalone container.
     Service(ServiceId),
-    /// Number of the new execution of a job with parameters. (Since feature level 6.)
+    /// Number of the new execution of a job with parameters.
     Run(u64),
 }
 

@@ -41,7 +41,7 @@ pub enum SnapshotItem {
         /// Feature level.
         #[serde(default)]
         level: Level,
-        /// Highest id that a volume has got. (Since feature level 10.)
+        /// Highest id that a volume has got.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         last_volume_id: Option<crate::ids::VolumeId>,
     },
@@ -53,7 +53,7 @@ pub enum SnapshotItem {
     Controller(Controller),
     /// Record of one node.
     Node(Arc<Node>),
-    /// Node that was removed. (Since feature level 7.)
+    /// Node that was removed.
     RemovedNode(Arc<RemovedNode>),
     /// Record of one stack.
     Stack(Arc<Stack>),
@@ -67,45 +67,45 @@ pub enum SnapshotItem {
     File(Arc<StoredFile>),
     /// Version of the content of a secret or config: kind, name, version and content.
     FileVersion(FileKind, Arc<str>, Arc<str>, Arc<FileVersion>),
-    /// Record of the files of a stack's project. (Since feature level 6.)
+    /// Record of the files of a stack's project.
     Project(Arc<str>, ProjectRecord),
-    /// Chunk or listing of these files: stack, id and content. (Since feature level 6.)
+    /// Chunk or listing of these files: stack, id and content.
     ProjectContent(Arc<str>, Arc<str>, Arc<ProjectContent>),
     /// Record of one volume.
     Volume(Arc<Volume>),
-    /// Deleted volume that nodes still keep. (Since feature level 9.)
+    /// Deleted volume that nodes still keep.
     DeletedVolume(Arc<crate::model::DeletedVolume>),
-    /// Directory of a node that belongs to a slot. (Since feature level 5.)
+    /// Directory of a node that belongs to a slot.
     Directory(Arc<SlotDirectory>),
-    /// Record of an absolute path. (Since feature level 9.)
+    /// Record of an absolute path.
     Path(Arc<str>, Arc<crate::model::DataRecord>),
     /// Record of one network.
     Network(Arc<Network>),
     /// Registry settings.
     Registry(Arc<Registry>),
-    /// Open adoption from Docker. (Since feature level 9.)
+    /// Open adoption from Docker.
     Adoption(Arc<crate::model::Adoption>),
-    /// Repository of the cluster for backups. (Since feature level 7.)
+    /// Repository of the cluster for backups.
     ClusterRepository(Arc<crate::model::ClusterRepository>),
-    /// Git repository from which stacks are deployed. (Since feature level 6.)
+    /// Git repository from which stacks are deployed.
     Source(Arc<crate::model::Source>),
-    /// Account, group, permit, quota or provider. (Since feature level 5.)
+    /// Account, group, permit, quota or provider.
     Access(Arc<AccessRecord>),
-    /// Account that was removed. (Since feature level 6.)
+    /// Account that was removed.
     RemovedAccount(Arc<RemovedAccount>),
-    /// Entry of the audit log. (Since feature level 5.)
+    /// Entry of the audit log.
     Audit(Arc<AuditRecord>),
-    /// Server for the audit log. (Since feature level 5.)
+    /// Server for the audit log.
     AuditServer(Arc<AuditServer>),
-    /// Channel that gets notifications. (Since feature level 6.)
+    /// Channel that gets notifications.
     Target(Arc<crate::model::NotifyTarget>),
-    /// Silence of problems. (Since feature level 6.)
+    /// Silence of problems.
     Silence(Arc<crate::model::Silence>),
-    /// Login of a browser. (Since feature level 6.)
+    /// Login of a browser.
     ConsoleSession(Arc<crate::model::ConsoleSession>),
-    /// Holder of certificates. (Since feature level 5.)
+    /// Holder of certificates.
     Holder(Arc<CertificateHolder>),
-    /// Settings, certificate or key of the proxies. (Since feature level 5.)
+    /// Settings, certificate or key of the proxies.
     Proxy(ProxyRecord),
     /// History record.
     Record(Record),

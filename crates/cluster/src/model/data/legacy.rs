@@ -50,7 +50,7 @@ pub(in crate::model) struct StoredVolume {
     missing_on: BTreeSet<NodeId>,
     #[serde(default, skip_serializing_if = "is_default")]
     image_mount: Option<Arc<ImageMount>>,
-    /// The part of the record that the fields above cannot express. (Since feature level 9.)
+    /// The part of the record that the fields above cannot express.
     #[serde(default, skip_serializing_if = "is_default")]
     data: DataRecord,
     #[serde(default, skip_serializing_if = "is_default")]

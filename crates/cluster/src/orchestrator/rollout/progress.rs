@@ -170,7 +170,7 @@ fn is_awaiting_node(context: &Context<'_>, task: &Task) -> bool {
     let is_waiting = task.status.state == TaskState::Pending
         || (task.desired == DesiredState::Ready && task.node.is_some() && is_blocked_by_lost_node());
     // `has_yielding_predecessor` checks the second condition. It needs the time at which the previous task
-    // was stopped, which is stored only since feature level 4.
+    // was stopped.
     is_waiting && context.state.level() >= Level::STOP_TIMES && !context.state.has_yielding_predecessor(task)
 }
 

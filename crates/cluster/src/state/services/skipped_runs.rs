@@ -3,7 +3,7 @@
 //!
 //! `skipped_since` stands for the completed tasks that such a job lacks. It is no progress of a change: it
 //! holds until the job gets other work, also after the stack has dropped the release of that rollback. It is
-//! stored in the service's `ChangeRecord`, because snapshots have had it there since feature level 7.
+//! stored in the service's `ChangeRecord`, because old snapshots have it there.
 
 use crate::{
     model::{Mode, Service, ServiceSpec, Slot},
