@@ -154,8 +154,7 @@ fn awaits_run(state: &State, service: &Service) -> bool {
     let lacks_node = service.spec.mode.is_global()
         && find_eligible_nodes(state, service).is_empty()
         && tasks().all(|task| task.status.state == TaskState::Shutdown);
-    state.level() >= wharf_cluster::level::Level::EIGHTH
-        && service.spec.mode.is_job()
+    service.spec.mode.is_job()
         && !service.spec.has_runs()
         && (lacks_node || tasks().next().is_none() || tasks().any(|task| !task.is_final()))
 }

@@ -9,6 +9,9 @@ use std::time::Duration;
 use wharf_cluster::level::Level;
 use wharf_controller::base::settings::Timings;
 
+/// Maximum errors of clocks in milliseconds. The last one is longer than results of requests are kept.
+const CLOCK_OFFSETS: [u64; 5] = [0, 100, 5_000, 120_000, 1_200_000];
+
 /// Settings of a run.
 #[derive(Clone, Debug)]
 pub struct Options {
@@ -55,7 +58,7 @@ pub struct Options {
     pub missed_if_unreachable: u32,
     /// Number of retransmissions of a frame before their interval begins to double.
     pub linear_retries: u32,
-    /// Feature level of the cluster.
+    /// Feature level at the start. Only a simulated upgrade starts below the newest one.
     pub level: Level,
     /// True if pulls and containers can fail.
     pub failures_enabled: bool,
@@ -75,14 +78,6 @@ impl Options {
         let controllers = choose(rng, &[3, 3, 3, 5]);
         let message_bytes = choose(rng, &[200, 4_000, 256_000]);
         let cache_bytes = choose(rng, &[500, 20_000, 4 << 20]);
-        let level = if rng.chance(0.7) { Level::NEWEST } else { Level::FIRST };
-        // Results of requests are kept for a limited time. Only the newest level tolerates clocks that differ
-        // by more than this time.
-        let max_clock_offsets = if level == Level::NEWEST {
-            &[0, 100, 5_000, 120_000, 1_200_000][..]
-        } else {
-            &[0, 100, 5_000, 120_000]
-        };
         Options {
             controllers: usize::try_from(controllers).unwrap_or(3),
             nodes: usize::try_from(rng.range(3..=8)).unwrap_or(3),
@@ -100,16 +95,16 @@ impl Options {
             snapshot_entries: choose(rng, &[40, 150, 600, 5_000]),
             message_bytes,
             cache_bytes: usize::try_from(cache_bytes).unwrap_or(500),
-            max_clock_offset_millis: i64::try_from(choose(rng, max_clock_offsets)).unwrap_or(0),
+            max_clock_offset_millis: i64::try_from(choose(rng, &CLOCK_OFFSETS)).unwrap_or(0),
             orphan_after: choose(rng, &[20_000, 24 * 60 * 60 * 1_000]),
             mass_loss_hold: Duration::from_secs(choose(rng, &[12, 30, 120])),
             missed_if_unreachable: Timings::default().missed_if_unreachable,
             // `TCP_THIN_LINEAR_RETRIES` of Linux.
             linear_retries: 6,
-            level,
+            level: Level::NEWEST,
             failures_enabled: true,
-            has_schedules_and_moves: level == Level::NEWEST && rng.chance(0.6),
-            has_priorities: level == Level::NEWEST && rng.chance(0.4),
+            has_schedules_and_moves: rng.chance(0.45),
+            has_priorities: rng.chance(0.3),
             undoes_twice: false,
         }
     }

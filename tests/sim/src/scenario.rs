@@ -14,7 +14,6 @@ use super::{
 use std::{collections::BTreeMap, time::Duration};
 use wharf_cluster::{
     command::Command,
-    level::Level,
     model::{Mode as ServiceMode, Mount, MountKind, Order, ServiceSpec, StackSpec},
 };
 
@@ -33,7 +32,6 @@ fn start_cluster_with(node_count: usize, base: &Options) -> World {
         max_clock_offset_millis: 0,
         mass_loss_hold: Duration::from_secs(120),
         orphan_after: 24 * 60 * 60 * 1000,
-        level: Level::NEWEST,
         failures_enabled: false,
         has_schedules_and_moves: false,
         ..base.clone()

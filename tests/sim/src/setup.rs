@@ -17,7 +17,6 @@ use std::{
 use wharf_cluster::{
     command::Command,
     ids::RequestId,
-    level::Level,
     model::{NodeDescription, Platform},
 };
 use wharf_controller::raft::bootstrap;
@@ -103,7 +102,7 @@ impl World {
             nano_cpus: 4_000_000_000,
             memory,
             runtimes: vec!["wharf".to_owned()],
-            has_directories: self.options.level >= Level::SEVENTH,
+            has_directories: true,
             ..NodeDescription::default()
         };
         self.checks.joins.start_join(&description.hostname);

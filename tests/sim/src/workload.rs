@@ -9,7 +9,6 @@ use wharf_cluster::{
     command::Command,
     handlers::derive_events,
     ids::{ControllerId, Millis, NodeId, TaskId},
-    level::Level,
     model::{
         Availability, FailureAction, Mode, Mount, MountKind, Order, Overlap, Port, Preference,
         RestartCondition, RestartPolicy, Schedule, ServiceName, ServiceSpec, StackSpec, Strategy, Submounts,
@@ -219,9 +218,8 @@ impl World {
                     Availability::Cordoned,
                 ];
                 let availability = *self.rng.choose(&availabilities).unwrap_or(&Availability::Active);
-                // The other drains take all tasks at once. A cluster of an older level knows no others.
-                let is_newest = self.options.level == Level::NEWEST;
-                if availability == Availability::Drained && is_newest && self.rng.chance(0.8) {
+                // The other drains take all tasks at once.
+                if availability == Availability::Drained && self.rng.chance(0.8) {
                     Command::DrainNode { node }
                 } else {
                     Command::SetAvailability { node, availability }
@@ -272,9 +270,7 @@ impl World {
         let existing = self.checks.history.latest_state().and_then(|state| state.stack(stack));
         let version = existing.map_or(0, |stack| stack.version);
         let expected_version = self.rng.chance(0.5).then_some(version);
-        // In clusters below feature level 3, only agents manage volumes.
-        let volumes =
-            if self.options.level < Level::THIRD { BTreeMap::new() } else { declare_volumes(stack) };
+        let volumes = declare_volumes(stack);
         let spec = StackSpec { name: stack.to_owned(), services, volumes, ..StackSpec::default() };
         Command::ApplyStack { spec, expected_version }
     }

@@ -17,7 +17,7 @@ use wharf_cluster::{
 fn a_new_leader_completes_an_interrupted_reconciliation() {
     // The leader fails after the first commands of its reconciliation.
     for proposed in 0..3 {
-        let mut world = World::with_nodes(3);
+        let mut world = World::at_newest_level(3);
         world.apply("shop", vec![("web", replicated("web:1", 4))]).unwrap();
         world.run_until_idle();
         let lost = world.node(1);
@@ -36,7 +36,7 @@ fn a_new_leader_completes_an_interrupted_reconciliation() {
 
 #[test]
 fn tasks_created_for_an_outdated_state_are_removed() {
-    let mut world = World::with_nodes(2);
+    let mut world = World::at_newest_level(2);
     world.apply("shop", vec![("web", replicated("web:1", 2))]).unwrap();
     world.run_until_idle();
     let service = world.service("shop/web").id;
@@ -60,7 +60,7 @@ fn tasks_created_for_an_outdated_state_are_removed() {
 
 #[test]
 fn a_replayed_log_results_in_the_same_state() {
-    let mut world = World::with_nodes(3);
+    let mut world = World::at_newest_level(3);
     // Tasks of this image fail, and are replaced after a second.
     world
         .apply(

@@ -22,7 +22,7 @@ fn apply(world: &mut World, spec: ServiceSpec) {
 fn a_job_runs_its_completions_with_limited_concurrency() {
     // The last value is the highest number of tasks that run at the same time. A limit of 0 means no limit.
     for (completions, concurrent, expected) in [(7, 2, 2), (3, 5, 3), (4, 0, 4)] {
-        let mut world = World::with_nodes(3);
+        let mut world = World::at_newest_level(3);
         apply(&mut world, job("job:1", completions, concurrent));
         let mut max_active = 0;
         while world.run_round() {
@@ -37,7 +37,7 @@ fn a_job_runs_its_completions_with_limited_concurrency() {
 
 #[test]
 fn failed_attempts_are_repeated_up_to_the_maximum() {
-    let mut world = World::with_nodes(2);
+    let mut world = World::at_newest_level(2);
     let spec = modify(job("failing:1", 2, 1), |spec| spec.template.restart.max_attempts = Some(2));
     apply(&mut world, spec.clone());
     world.run_until_idle();
@@ -53,7 +53,7 @@ fn failed_attempts_are_repeated_up_to_the_maximum() {
 
 #[test]
 fn a_global_job_completes_once_on_every_node() {
-    let mut world = World::with_nodes(3);
+    let mut world = World::at_newest_level(3);
     let spec = modify(job("job:1", 0, 0), |spec| {
         spec.mode = Mode::GlobalJob;
         spec.template.restart.condition = RestartCondition::OnFailure;
@@ -74,7 +74,7 @@ fn a_global_job_completes_once_on_every_node() {
 
 #[test]
 fn new_placement_rules_do_not_run_a_completed_job_again() {
-    let mut world = World::with_nodes(2);
+    let mut world = World::at_newest_level(2);
     let list_tasks = |world: &World| world.tasks("shop/job").iter().map(|task| task.id).collect::<Vec<_>>();
     apply(&mut world, job("job:1", 2, 0));
     world.run_until_idle();
@@ -98,7 +98,7 @@ fn new_placement_rules_do_not_run_a_completed_job_again() {
 
 #[test]
 fn a_job_of_a_lost_node_runs_on_another_node() {
-    let mut world = World::with_nodes(2);
+    let mut world = World::at_newest_level(2);
     // Containers of this image do not complete, so both tasks run when the node is lost.
     apply(&mut world, job("web:1", 2, 2));
     world.run_until_idle();

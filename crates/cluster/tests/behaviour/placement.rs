@@ -43,7 +43,7 @@ fn find_reason(world: &World) -> String {
 
 #[test]
 fn reasons_are_counted_by_filter() {
-    let mut world = World::with_nodes(6);
+    let mut world = World::at_newest_level(6);
     set_label(&mut world, 3, "disk", "hdd");
     for index in [0, 1, 2, 5] {
         set_label(&mut world, index, "disk", "ssd");
@@ -72,7 +72,7 @@ fn many_tasks_are_created_and_placed_in_portions() {
             _ => None,
         }))
     };
-    let mut world = World::with_nodes(10);
+    let mut world = World::at_newest_level(10);
     world.apply("shop", vec![("web", replicated("web:1", 1001))]).unwrap();
     let creations = reconcile(&world.state, &Scope::All, world.now, &world.limits).commands;
     assert_eq!(count_tasks(creations), [1000, 1]);
@@ -82,7 +82,7 @@ fn many_tasks_are_created_and_placed_in_portions() {
 
 #[test]
 fn the_reason_of_a_global_task_refers_to_its_node() {
-    let mut world = World::with_nodes(3);
+    let mut world = World::at_newest_level(3);
     let other = modify(replicated("web:1", 1), |spec| spec.template.container.ports.push(host_port(80)));
     world.apply("other", vec![("web", other)]).unwrap();
     world.run_until_idle();
@@ -93,7 +93,7 @@ fn the_reason_of_a_global_task_refers_to_its_node() {
 
 #[test]
 fn spread_balances_tasks_of_the_service_and_of_others() {
-    let mut world = World::with_nodes(3);
+    let mut world = World::at_newest_level(3);
     let pinned = modify(replicated("web:1", 4), |spec| {
         let id = world.node(0);
         spec.template.placement.constraints.push(format!("node.id=={id}").parse().unwrap());
@@ -106,7 +106,7 @@ fn spread_balances_tasks_of_the_service_and_of_others() {
 
 #[test]
 fn preferences_take_precedence_over_balanced_nodes() {
-    let mut world = World::with_nodes(4);
+    let mut world = World::at_newest_level(4);
     for (index, zone, rack) in [(0, "a", "1"), (1, "b", "1"), (2, "b", "2"), (3, "b", "2")] {
         set_label(&mut world, index, "zone", zone);
         set_label(&mut world, index, "rack", rack);
@@ -128,7 +128,7 @@ fn preferences_take_precedence_over_balanced_nodes() {
 
 #[test]
 fn binpack_fills_one_node_after_another() {
-    let mut world = World::with_nodes(3);
+    let mut world = World::at_newest_level(3);
     let spec = modify(replicated("web:1", 5), |spec| {
         spec.template.resources.reservations.memory = 300;
         spec.template.placement.strategy = Strategy::Binpack;
@@ -168,7 +168,7 @@ fn limits_hold_for_tasks_that_are_placed_together() {
         ),
     ];
     for (name, change, expected, expected_reason) in cases {
-        let mut world = World::with_nodes(3);
+        let mut world = World::at_newest_level(3);
         assert_eq!(apply(&mut world, modify(replicated("web:1", 10), change)), expected, "{name}");
         assert!(find_reason(&world).contains(expected_reason), "{name}: {}", find_reason(&world));
     }
@@ -176,7 +176,7 @@ fn limits_hold_for_tasks_that_are_placed_together() {
 
 #[test]
 fn nodes_without_the_runtime_or_platform_are_not_eligible() {
-    let mut world = World::with_nodes(2);
+    let mut world = World::at_newest_level(2);
     let spec = modify(replicated("web:1", 1), |spec| {
         spec.template.container.runtime = Some("kata".to_owned());
     });
@@ -193,7 +193,7 @@ fn nodes_without_the_runtime_or_platform_are_not_eligible() {
 
 #[test]
 fn an_unplaced_task_is_placed_when_a_node_is_ready() {
-    let mut world = World::with_nodes(1);
+    let mut world = World::at_newest_level(1);
     let node = world.node(0);
     world.set_node(node, NodeState::Unknown);
     assert_eq!(apply(&mut world, replicated("web:1", 2)), [0]);

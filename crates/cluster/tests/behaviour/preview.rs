@@ -57,7 +57,7 @@ fn list_actions(preview: &Preview) -> BTreeMap<&str, Action> {
 
 #[test]
 fn the_first_record_of_a_container_name_is_no_change() {
-    let mut world = World::with_nodes(1);
+    let mut world = World::at_newest_level(1);
     let with_name = |name: &str| {
         modify(replicated("web:1", 1), |spec| {
             spec.labels.insert(CONTAINER_NAME_LABEL.to_owned(), name.to_owned());
@@ -75,7 +75,7 @@ fn the_first_record_of_a_container_name_is_no_change() {
 
 #[test]
 fn previews_match_the_result_of_applying_a_stack() {
-    let mut world = World::with_nodes(3);
+    let mut world = World::at_newest_level(3);
     let web = modify(replicated("web:1", 5), |spec| {
         spec.update = update_config(2, Order::StopFirst, FailureAction::Pause);
     });
@@ -147,7 +147,7 @@ fn changes_of_networks_volumes_and_secrets_are_previewed() {
 
 #[test]
 fn a_preview_does_not_change_the_state_and_rejects_invalid_stacks() {
-    let mut world = World::with_nodes(2);
+    let mut world = World::at_newest_level(2);
     world.apply("shop", vec![("web", replicated("web:1", 2))]).unwrap();
     world.run_until_idle();
     let before = world.state.clone();
@@ -160,7 +160,7 @@ fn a_preview_does_not_change_the_state_and_rejects_invalid_stacks() {
 
 #[test]
 fn a_large_rollout_is_previewed_in_few_batches() {
-    let mut world = World::with_nodes(5);
+    let mut world = World::at_newest_level(5);
     let web = |image| {
         modify(replicated(image, 400), |spec| {
             let config = update_config(1, Order::StopFirst, FailureAction::Pause);
@@ -195,7 +195,7 @@ fn a_frequent_job_does_not_use_up_the_rounds_of_a_preview() {
 
 #[test]
 fn a_global_service_without_eligible_nodes_has_a_reason() {
-    let mut world = World::with_nodes(3);
+    let mut world = World::at_newest_level(3);
     let agent = modify(global("agent:1"), |spec| {
         spec.template.placement.constraints.extend("node.labels.disk==ssd".parse());
     });

@@ -7,7 +7,7 @@ mod final_state;
 use crate::world::World;
 use actions::{Action, generate_action, generate_first_action, run_action};
 use proptest::{prelude::*, test_runner::RngSeed};
-use wharf_cluster::{command::Command, level::Level, model::INGRESS_NETWORK, state::State};
+use wharf_cluster::{command::Command, model::INGRESS_NETWORK, state::State};
 
 proptest! {
     // A fixed seed, so that a failure is caused by the change under test. PROPTEST_RNG_SEED and
@@ -33,14 +33,12 @@ pub fn read_seed() -> RngSeed {
 }
 
 fn run_actions(first: &Action, actions: &[Action]) {
-    let mut world = World::with_nodes(3);
+    let mut world = World::at_newest_level(3);
     // About half of the cases run with low limits.
     if actions.len().is_multiple_of(2) {
         world.limits.max_moves = 1;
         world.limits.max_creations = 2;
     }
-    // Clusters below feature level 3 do not keep tasks on the nodes of their volumes.
-    world.propose(Command::RaiseLevel { to: Level::NEWEST }).expect("the level is higher");
     let mut delayed: Vec<Command> = Vec::new();
     for action in std::iter::once(first).chain(actions) {
         run_action(&mut world, action, &mut delayed);

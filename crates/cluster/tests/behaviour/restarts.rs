@@ -15,7 +15,7 @@ use wharf_cluster::{
 
 /// Returns a cluster with a service of one replica.
 fn start_service(policy: RestartPolicy, image: &str) -> World {
-    let mut world = World::with_nodes(2);
+    let mut world = World::at_newest_level(2);
     let spec = modify(replicated(image, 1), |spec| spec.template.restart = policy);
     world.apply("shop", vec![("web", spec)]).unwrap();
     world
@@ -138,7 +138,7 @@ fn the_number_of_ended_tasks_is_limited() {
 
 #[test]
 fn a_node_with_repeated_failures_is_avoided() {
-    let mut world = World::with_nodes(2);
+    let mut world = World::at_newest_level(2);
     let idle = world.node(0);
     let busy = world.node(1);
     // Without failures, each task would go to the idle node.

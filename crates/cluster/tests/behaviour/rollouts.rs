@@ -68,7 +68,7 @@ fn an_update_follows_order_and_parallelism() {
         (Order::StartFirst, 3, (6, 9)),
     ];
     for (order, parallelism, expected) in cases {
-        let mut world = World::with_nodes(3);
+        let mut world = World::at_newest_level(3);
         let config = update_config(parallelism, order, FailureAction::Pause);
         apply(&mut world, create_web_service("web:1", 6, &config));
         world.run_until_idle();
@@ -89,7 +89,7 @@ fn by_default_an_update_replaces_one_task_at_a_time_and_pauses_after_a_failure()
 
 #[test]
 fn a_task_with_a_volume_stops_before_its_successor_starts() {
-    let mut world = World::with_nodes(1);
+    let mut world = World::at_newest_level(1);
     let config = update_config(1, Order::StartFirst, FailureAction::Pause);
     let with_data = |image| {
         modify(create_web_service(image, 3, &config), |spec| {
@@ -105,7 +105,7 @@ fn a_task_with_a_volume_stops_before_its_successor_starts() {
 
 #[test]
 fn batches_are_separated_by_the_delay() {
-    let mut world = World::with_nodes(2);
+    let mut world = World::at_newest_level(2);
     let config =
         UpdateConfig { delay: Millis(10_000), ..update_config(2, Order::StopFirst, FailureAction::Pause) };
     apply(&mut world, create_web_service("web:1", 6, &config));
@@ -128,7 +128,7 @@ fn batches_wait_for_a_monitoring_time_that_a_user_has_chosen() {
     let cases =
         [(None, 0, 0), (Some(15_000), 0, 15_000), (Some(5_000), 0, 5_000), (Some(1_000), 4_000, 4_000)];
     for (monitor, delay, expected) in cases {
-        let mut world = World::with_nodes(2);
+        let mut world = World::at_newest_level(2);
         let mut config =
             UpdateConfig { delay: Millis(delay), ..update_config(1, Order::StopFirst, FailureAction::Pause) };
         if let Some(monitor) = monitor {
@@ -148,7 +148,7 @@ fn batches_wait_for_a_monitoring_time_that_a_user_has_chosen() {
 
 #[test]
 fn a_version_that_fails_late_replaces_one_batch_only() {
-    let mut world = World::with_nodes(2);
+    let mut world = World::at_newest_level(2);
     let mut config = update_config(1, Order::StopFirst, FailureAction::Pause);
     config.choose_monitor(Millis(15_000));
     apply(&mut world, create_web_service("web:1", 4, &config));
@@ -204,7 +204,7 @@ fn undo_never_restores_the_version_of_an_update_that_was_rolled_back_automatical
 
 #[test]
 fn a_failed_update_is_paused() {
-    let mut world = World::with_nodes(3);
+    let mut world = World::at_newest_level(3);
     let config = update_config(1, Order::StopFirst, FailureAction::Pause);
     apply(&mut world, create_web_service("web:1", 4, &config));
     world.run_until_idle();
@@ -233,7 +233,7 @@ fn a_failed_update_is_paused() {
 #[test]
 fn a_failed_update_is_rolled_back() {
     for order in [Order::StopFirst, Order::StartFirst] {
-        let mut world = World::with_nodes(3);
+        let mut world = World::at_newest_level(3);
         let config = update_config(2, order, FailureAction::Rollback);
         apply(&mut world, create_web_service("web:1", 4, &config));
         world.run_until_idle();
@@ -263,7 +263,7 @@ fn tolerated_failures_do_not_stop_an_update() {
             update_config(1, order, FailureAction::Continue),
             UpdateConfig { max_failure_ppm: 1_000_000, ..update_config(1, order, FailureAction::Pause) },
         ] {
-            let mut world = World::with_nodes(3);
+            let mut world = World::at_newest_level(3);
             let spec = |image| {
                 modify(create_web_service(image, 4, &config), |spec| {
                     spec.template.restart.condition = RestartCondition::OnFailure;
@@ -284,7 +284,7 @@ fn tolerated_failures_do_not_stop_an_update() {
 
 #[test]
 fn a_failure_after_the_monitoring_period_is_ignored() {
-    let mut world = World::with_nodes(2);
+    let mut world = World::at_newest_level(2);
     let config =
         UpdateConfig { delay: Millis(20_000), ..update_config(1, Order::StopFirst, FailureAction::Rollback) };
     apply(&mut world, create_web_service("web:1", 2, &config));
@@ -301,7 +301,7 @@ fn a_failure_after_the_monitoring_period_is_ignored() {
 #[test]
 fn a_new_update_replaces_an_active_one() {
     for order in [Order::StopFirst, Order::StartFirst] {
-        let mut world = World::with_nodes(2);
+        let mut world = World::at_newest_level(2);
         let config = update_config(1, order, FailureAction::Rollback);
         apply(&mut world, create_web_service("web:1", 4, &config));
         world.run_until_idle();
@@ -320,7 +320,7 @@ fn a_new_update_replaces_an_active_one() {
 
 #[test]
 fn undo_and_restart_replace_every_task() {
-    let mut world = World::with_nodes(2);
+    let mut world = World::at_newest_level(2);
     let config = update_config(0, Order::StopFirst, FailureAction::Pause);
     apply(&mut world, create_web_service("web:1", 3, &config));
     world.run_until_idle();
@@ -346,7 +346,7 @@ fn undo_and_restart_replace_every_task() {
 
 #[test]
 fn an_update_without_tasks_is_completed() {
-    let mut world = World::with_nodes(1);
+    let mut world = World::at_newest_level(1);
     let config = update_config(1, Order::StopFirst, FailureAction::Pause);
     apply(&mut world, create_web_service("web:1", 0, &config));
     world.run_until_idle();
@@ -357,7 +357,7 @@ fn an_update_without_tasks_is_completed() {
 
 #[test]
 fn slots_with_ended_tasks_are_updated() {
-    let mut world = World::with_nodes(1);
+    let mut world = World::at_newest_level(1);
     let once =
         |image| modify(replicated(image, 2), |spec| spec.template.restart.condition = RestartCondition::None);
     apply(&mut world, once("job:1"));
@@ -371,7 +371,7 @@ fn slots_with_ended_tasks_are_updated() {
 
 #[test]
 fn start_first_with_host_ports_uses_a_free_node() {
-    let mut world = World::with_nodes(3);
+    let mut world = World::at_newest_level(3);
     let config = update_config(1, Order::StartFirst, FailureAction::Pause);
     let spec = |image| {
         modify(create_web_service(image, 2, &config), |spec| {
@@ -394,7 +394,7 @@ fn tasks_that_conflict_with_their_successor_stop_first() {
         [(same_port, "both publish the same port"), (max_per_node, "max_replicas_per_node is 1")]
     {
         for mode in [Mode::Global, Mode::Replicated { replicas: 3 }] {
-            let mut world = World::with_nodes(3);
+            let mut world = World::at_newest_level(3);
             let config = update_config(1, Order::StartFirst, FailureAction::Pause);
             let spec = |image| {
                 modify(create_web_service(image, 3, &config), |spec| {
@@ -419,7 +419,7 @@ fn tasks_that_conflict_with_their_successor_stop_first() {
 
 #[test]
 fn an_automatic_rollback_has_a_message() {
-    let mut world = World::with_nodes(2);
+    let mut world = World::at_newest_level(2);
     let config = update_config(1, Order::StopFirst, FailureAction::Rollback);
     let message = |world: &World| world.service("shop/web").rollout.as_ref().unwrap().message.to_string();
     apply(&mut world, create_web_service("web:1", 2, &config));
@@ -438,7 +438,7 @@ fn an_automatic_rollback_has_a_message() {
 
 #[test]
 fn a_pending_update_has_a_reason_and_can_be_replaced() {
-    let mut world = World::with_nodes(2);
+    let mut world = World::at_newest_level(2);
     let config = update_config(1, Order::StartFirst, FailureAction::Pause);
     let spec = |image, memory| {
         modify(create_web_service(image, 2, &config), |spec| {
@@ -461,7 +461,7 @@ fn a_pending_update_has_a_reason_and_can_be_replaced() {
 #[test]
 fn a_global_service_updates_unavailable_nodes_later() {
     for order in [Order::StopFirst, Order::StartFirst] {
-        let mut world = World::with_nodes(3);
+        let mut world = World::at_newest_level(3);
         let spec =
             |image| modify(global(image), |spec| spec.update = update_config(1, order, FailureAction::Pause));
         apply(&mut world, spec("web:1"));
@@ -475,7 +475,8 @@ fn a_global_service_updates_unavailable_nodes_later() {
         world.run_for(60_000);
         assert_eq!(get_rollout_state(&world), RolloutState::Completed);
         // The task of the lost node still counts as running, because its agent has not reported an end.
-        assert_eq!(world.running_images("shop/web"), ["web:1", "web:1", "web:2"]);
+        // The cordoned node accepts the successor of its own task.
+        assert_eq!(world.running_images("shop/web"), ["web:1", "web:2", "web:2"]);
         world.return_node(lost);
         let availability = Availability::Active;
         world.request(Command::SetAvailability { node: cordoned, availability }).unwrap();
@@ -486,7 +487,7 @@ fn a_global_service_updates_unavailable_nodes_later() {
 
 #[test]
 fn a_service_can_be_scaled_during_an_update() {
-    let mut world = World::with_nodes(2);
+    let mut world = World::at_newest_level(2);
     let config = update_config(1, Order::StopFirst, FailureAction::Pause);
     apply(&mut world, create_web_service("web:1", 4, &config));
     world.run_until_idle();
@@ -507,7 +508,7 @@ fn a_service_can_be_scaled_during_an_update() {
 fn a_slot_keeps_one_previous_task_while_its_update_waits_for_a_node() {
     // A start-first update is replaced by a stop-first update before its tasks are created. No node is
     // eligible for the newest template.
-    let mut world = World::with_nodes(2);
+    let mut world = World::at_newest_level(2);
     let first = update_config(0, Order::StartFirst, FailureAction::Pause);
     apply(&mut world, create_web_service("web:1", 2, &first));
     world.run_until_idle();

@@ -32,7 +32,7 @@ fn start(
 
 #[test]
 fn a_run_is_placed_on_the_requested_node_if_it_is_eligible() {
-    let mut world = World::with_nodes(2);
+    let mut world = World::at_newest_level(2);
     let node = world.node(1);
     start(&mut world, "once", run_spec("web:1"), Some(node)).unwrap();
     let tasks = world.tasks("run/once");
@@ -52,7 +52,7 @@ fn a_run_is_placed_on_the_requested_node_if_it_is_eligible() {
 
 #[test]
 fn invalid_run_specs_are_rejected() {
-    let mut world = World::with_nodes(1);
+    let mut world = World::at_newest_level(1);
     for spec in [
         Arc::new(job("web:1", 1, 1)),
         Arc::new(modify((*run_spec("web:1")).clone(), |spec| {
@@ -66,7 +66,7 @@ fn invalid_run_specs_are_rejected() {
 
 #[test]
 fn the_task_of_a_run_is_never_replaced() {
-    let mut world = World::with_nodes(2);
+    let mut world = World::at_newest_level(2);
     let removed_after_end = Arc::new(modify((*run_spec("job:1")).clone(), |spec| {
         spec.run = Some(Run { remove: true, ..Run::default() });
     }));
@@ -93,7 +93,7 @@ fn the_task_of_a_run_is_never_replaced() {
 
 #[test]
 fn a_stopped_task_is_replaced_in_its_slot() {
-    let mut world = World::with_nodes(2);
+    let mut world = World::at_newest_level(2);
     world.apply("shop", vec![("web", replicated("web:1", 3))]).unwrap();
     world.run_until_idle();
     let before = world.running("shop/web");

@@ -35,7 +35,7 @@ fn set_availability(world: &mut World, node: NodeId, availability: Availability)
 
 #[test]
 fn replicas_are_spread_and_scaled_evenly() {
-    let mut world = World::with_nodes(3);
+    let mut world = World::at_newest_level(3);
     world.apply("shop", vec![("web", replicated("web:1", 6))]).unwrap();
     world.run_until_idle();
     assert_eq!(count_tasks_per_node(&world, "shop/web"), [2, 2, 2]);
@@ -51,7 +51,7 @@ fn replicas_are_spread_and_scaled_evenly() {
 
 #[test]
 fn scaling_down_removes_unplaced_tasks_first() {
-    let mut world = World::with_nodes(2);
+    let mut world = World::at_newest_level(2);
     let spec = modify(replicated("web:1", 4), |spec| spec.template.container.ports.push(host_port(80)));
     world.apply("shop", vec![("web", spec)]).unwrap();
     world.run_until_idle();
@@ -65,7 +65,7 @@ fn scaling_down_removes_unplaced_tasks_first() {
 
 #[test]
 fn scaling_down_removes_tasks_of_lost_nodes_first() {
-    let mut world = World::with_nodes(3);
+    let mut world = World::at_newest_level(3);
     // Tasks of the lost node are not moved, so that they still exist when the service is scaled down.
     world.limits.max_moves = 0;
     world.apply("shop", vec![("web", replicated("web:1", 6))]).unwrap();
@@ -80,7 +80,7 @@ fn scaling_down_removes_tasks_of_lost_nodes_first() {
 
 #[test]
 fn tasks_of_a_lost_node_move_and_surplus_tasks_stop_after_its_return() {
-    let mut world = World::with_nodes(3);
+    let mut world = World::at_newest_level(3);
     world.apply("shop", vec![("web", replicated("web:1", 6)), ("agent", global("agent:1"))]).unwrap();
     world.run_until_idle();
     let lost = world.node(0);
@@ -93,7 +93,7 @@ fn tasks_of_a_lost_node_move_and_surplus_tasks_stop_after_its_return() {
 
     world.return_node(lost);
     world.run_until_idle();
-    // Only the task of the global service remains: below feature level 4, replaced tasks always stop.
+    // Only the task of the global service remains, because the successors of the others run already.
     assert_eq!(world.agents[&lost].tasks.len(), 1);
     assert_eq!(world.running("shop/web").len(), 6);
     assert_eq!(world.running("shop/agent").len(), 3);
@@ -101,7 +101,7 @@ fn tasks_of_a_lost_node_move_and_surplus_tasks_stop_after_its_return() {
 
 #[test]
 fn tasks_of_unknown_nodes_are_not_moved() {
-    let mut world = World::with_nodes(3);
+    let mut world = World::at_newest_level(3);
     world.apply("shop", vec![("web", replicated("web:1", 6)), ("agent", global("agent:1"))]).unwrap();
     world.run_until_idle();
     let nodes = world.agents.keys().map(|id| (*id, NodeState::Unknown, String::new())).collect();
@@ -112,7 +112,7 @@ fn tasks_of_unknown_nodes_are_not_moved() {
 
 #[test]
 fn a_drained_node_loses_its_tasks_and_a_cordoned_node_keeps_them() {
-    let mut world = World::with_nodes(3);
+    let mut world = World::at_newest_level(3);
     world.apply("shop", vec![("web", replicated("web:1", 6)), ("agent", global("agent:1"))]).unwrap();
     world.run_until_idle();
     let drained = world.node(0);
@@ -130,7 +130,7 @@ fn a_drained_node_loses_its_tasks_and_a_cordoned_node_keeps_them() {
 
 #[test]
 fn a_task_moves_when_its_node_no_longer_satisfies_a_constraint() {
-    let mut world = World::with_nodes(2);
+    let mut world = World::at_newest_level(2);
     for index in 0..2 {
         let label = Command::SetNodeLabels {
             node: world.node(index),
@@ -158,7 +158,7 @@ fn a_task_moves_when_its_node_no_longer_satisfies_a_constraint() {
 
 #[test]
 fn global_services_follow_added_and_removed_nodes() {
-    let mut world = World::with_nodes(2);
+    let mut world = World::at_newest_level(2);
     world.apply("shop", vec![("agent", global("agent:1"))]).unwrap();
     world.run_until_idle();
     let new = world.add_node(4_000_000_000, 1_000);
@@ -172,7 +172,7 @@ fn global_services_follow_added_and_removed_nodes() {
 
 #[test]
 fn moves_after_a_loss_are_limited() {
-    let mut world = World::with_nodes(2);
+    let mut world = World::at_newest_level(2);
     world.limits = Limits { max_moves: 3, move_interval: Duration::from_secs(1), ..Limits::default() };
     world.apply("shop", vec![("web", replicated("web:1", 20))]).unwrap();
     world.run_until_idle();
@@ -195,7 +195,7 @@ fn moves_after_a_loss_are_limited() {
 
 #[test]
 fn tasks_of_a_node_are_removed_a_day_after_its_loss() {
-    let mut world = World::with_nodes(2);
+    let mut world = World::at_newest_level(2);
     world.apply("shop", vec![("web", replicated("web:1", 2)), ("agent", global("agent:1"))]).unwrap();
     world.run_until_idle();
     let lost = world.node(0);
@@ -211,7 +211,7 @@ fn tasks_of_a_node_are_removed_a_day_after_its_loss() {
 
 #[test]
 fn the_name_of_a_removed_stack_can_be_reused_at_once() {
-    let mut world = World::with_nodes(2);
+    let mut world = World::at_newest_level(2);
     world.apply("shop", vec![("web", replicated("web:1", 4))]).unwrap();
     world.run_until_idle();
     let removed = world.service("shop/web").id;
@@ -237,7 +237,7 @@ fn unplaced_tasks_of_a_removed_service_are_removed() {
 
 #[test]
 fn repeated_commands_of_a_reconciliation_have_no_effect() {
-    let mut world = World::with_nodes(3);
+    let mut world = World::at_newest_level(3);
     world.apply("shop", vec![("web", replicated("web:1", 6)), ("agent", global("agent:1"))]).unwrap();
     let mut rounds = 0;
     loop {
@@ -265,7 +265,7 @@ fn repeated_commands_of_a_reconciliation_have_no_effect() {
 
 #[test]
 fn a_slot_waits_for_the_end_of_its_previous_task() {
-    let mut world = World::with_nodes(2);
+    let mut world = World::at_newest_level(2);
     world.apply("shop", vec![("web", replicated("web:1", 2))]).unwrap();
     world.run_until_idle();
     let node = world.node(0);

@@ -5,7 +5,7 @@ use wharf_cluster::state::{SnapshotItem, State};
 
 #[test]
 fn damaged_states_break_an_invariant() {
-    let mut world = World::with_nodes(1);
+    let mut world = World::at_newest_level(1);
     world.apply("shop", vec![("web", replicated("web:1", 1))]).unwrap();
     world.run_for(1_000);
     assert_eq!(world.state.check_invariants(), Ok(()));

@@ -10,7 +10,6 @@ use wharf_cluster::{
     command::Command,
     feasibility::{Candidate, check_placement_rules},
     ids::{Millis, ServiceId, TaskId, Timestamp},
-    level::Level,
     model::{DesiredState, Node, NodeState, Order, RolloutState, Service, Slot, StopReason, Task, TaskState},
     state::State,
 };
@@ -43,9 +42,7 @@ impl Budgets {
     pub fn check_decision(&mut self, state: &State, commands: &[Command], now: Timestamp) -> Checked {
         self.gaps.retain_mut(|gap| gap.follow(state, now.max(state.now())));
         let checked = self.check_gaps(state);
-        if state.level() == Level::NEWEST {
-            self.record_stops(state, commands);
-        }
+        self.record_stops(state, commands);
         checked
     }
 

@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use wharf_cluster::{
     event::Event,
     ids::TaskId,
-    level::Level,
     model::{DirectoryKey, Slot},
     state::State,
 };
@@ -23,10 +22,6 @@ pub struct Directories {
 impl Directories {
     /// Records the events of a command, which led to `state`.
     pub fn apply_events(&mut self, state: &State, events: &[Event]) {
-        // Below this level, the state does not contain directories.
-        if state.level() < Level::FIFTH {
-            return;
-        }
         for event in events {
             let Event::TaskPlaced { id, .. } = event else { continue };
             let Some(task) = state.task(*id) else { continue };

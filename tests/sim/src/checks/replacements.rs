@@ -7,7 +7,6 @@ use wharf_cluster::{
     command::Command,
     feasibility::{Candidate, Locations, check_feasibility, check_placement_rules},
     ids::TaskId,
-    level::Level,
     model::{DesiredState, NodeState, Slot, Task, TaskState},
     state::State,
 };
@@ -42,9 +41,9 @@ pub fn check_replacements(state: &State, commands: &[Command]) -> Checked {
 }
 
 /// Returns whether a task must stop even if no node can run its successor: it has no node, or its node is not
-/// ready, is drained, shuts down or no longer meets the requirements of the task. In clusters from feature
-/// level 4, most tasks stay on a node that no longer meets their requirements until another node can run
-/// them. Only tasks of paused services and tasks with a fixed node must stop.
+/// ready, is drained, shuts down or no longer meets the requirements of the task. Most tasks stay on a
+/// node that no longer meets their requirements until another node can run them. Only tasks of paused
+/// services and tasks with a fixed node must stop.
 fn must_move(state: &State, task: &Task) -> bool {
     let Some(node) = task.node.and_then(|node| state.node(node)) else { return true };
     let misplaced = state.template_of(task).is_some_and(|template| {
@@ -62,7 +61,7 @@ fn must_move(state: &State, task: &Task) -> bool {
         || lacks_directory
         || is_guest
         || node.must_release_tasks()
-        || (misplaced && (state.level() < Level::FOURTH || is_paused || matches!(task.slot, Slot::Node(_))))
+        || (misplaced && (is_paused || matches!(task.slot, Slot::Node(_))))
 }
 
 /// Returns the template versions of the successors of `task`, including the successors that `commands`

@@ -7,7 +7,6 @@ use wharf_cluster::{
     command::Command,
     event::{Event, NewRollout},
     ids::{ServiceId, TaskId, Timestamp},
-    level::Level,
     model::{DesiredState, Mode, NodeState, RolloutState, Service, ServiceName, Slot, Task, TaskState},
     state::State,
 };
@@ -30,10 +29,7 @@ impl Rollouts {
     pub fn apply_events(&mut self, state: &State, events: &[Event]) -> Checked {
         for event in events {
             match event {
-                // Below this level, older controllers may restore the failed version.
-                Event::RolloutChanged { id, rollout }
-                    if rollout.state == RolloutState::RollingBack && state.level() >= Level::FIFTH =>
-                {
+                Event::RolloutChanged { id, rollout } if rollout.state == RolloutState::RollingBack => {
                     self.failed_versions.insert(*id, rollout.from);
                     self.last_undone = state.service(*id).map(|service| service.name.clone());
                 }

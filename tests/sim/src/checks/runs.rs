@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use wharf_cluster::{
     event::Event,
     ids::{ServiceId, TaskId, Timestamp},
-    level::Level,
     model::{Execution, ExecutionState, RestartCondition, Service, Slot},
     state::State,
 };
@@ -84,8 +83,7 @@ impl Runs {
                         job.templates.values().map(|template| template.spec.restart.condition);
                     let is_plain_job = job.spec.mode.is_job()
                         && job.spec.schedule.is_none()
-                        && *template_version == job.template_version
-                        && state.level() >= Level::SIXTH;
+                        && *template_version == job.template_version;
                     // A job with parameters has a run in each slot.
                     let is_own = |run: &&Execution| {
                         run.state == ExecutionState::Running

@@ -19,7 +19,6 @@ use std::{
 use wharf_cluster::{
     command::Command,
     ids::{Millis, NodeId, TaskId},
-    level::Level,
     model::{
         Availability, BalanceSettings, Mode, Mount, MountKind, Order, RebalanceGoal, RebalanceMove,
         ScalePolicy, ServiceName, ServiceSpec, StackSpec, StopReason, Task, TaskState,
@@ -337,7 +336,6 @@ pub fn run_automation_scenario(seed: u64, automation: Automation) -> Result<Chan
         nodes: 4,
         fault_time: 70 * SECOND,
         fault_interval: 5 * SECOND,
-        level: Level::NEWEST,
         failures_enabled: false,
         has_schedules_and_moves: false,
         // A jump of the time would be a pause of the automation.

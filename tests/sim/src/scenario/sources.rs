@@ -213,7 +213,6 @@ pub fn run_source_scenario(seed: u64) -> Result<Results, Violation> {
     let options = Options {
         clients: 0,
         nodes: 3,
-        level: Level::NEWEST,
         failures_enabled: false,
         has_schedules_and_moves: false,
         // The tasks of a commit would be watched for the wrong time.

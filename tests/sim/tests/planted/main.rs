@@ -10,7 +10,6 @@ use scripts::{
     STARTS_DURING_MOVES,
 };
 use wharf_cluster::{
-    level::Level,
     model::{FailureAction, StackSpec},
     planted_bugs::{Bug, activate},
 };
@@ -76,7 +75,6 @@ fn choose_short_run(seed: u64, faults: &'static [FaultKind]) -> Options {
         snapshot_entries: 5_000,
         message_bytes: 256_000,
         cache_bytes: 4 << 20,
-        level: Level::NEWEST,
         has_schedules_and_moves: false,
         has_priorities: false,
         ..choose_options(seed)

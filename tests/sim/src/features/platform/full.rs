@@ -16,7 +16,6 @@ use std::{collections::BTreeMap, sync::Arc};
 use wharf_cluster::{
     command::Command,
     ids::{NodeId, TaskId},
-    level::Level,
     state::State,
 };
 use wharf_controller::replica::Changes;
@@ -38,7 +37,6 @@ impl FullCluster {
             nodes: NODES,
             fault_interval: 8 * SECOND,
             tick: SECOND / 4,
-            level: Level::NEWEST,
             failures_enabled: false,
             has_schedules_and_moves: false,
             // A jump of the time would be a pause of the automation.
