@@ -63,10 +63,11 @@ def list_changed(plan: Plan, passes: Passes, files: Files) -> list[str]:
 def order_for_gate(plan: Plan, changed: list[str], commit: str) -> list[str]:
     """Returns the shards of the gate: those of each run, then the changed ones, then the rest. The commit shuffles each group."""
 
-    def rank(name: str) -> tuple[bool, bool, bytes]:
-        return plan[name].get("gate") != "always", name not in changed, hashlib.sha256(f"{commit} {name}".encode()).digest()
+    def rank(name: str) -> tuple[bool, bool, bool, bytes]:
+        gate = plan[name].get("gate")
+        return gate != "always", gate != "changed", name not in changed, hashlib.sha256(f"{commit} {name}".encode()).digest()
 
-    return sorted((name for name in plan if name != CORE and plan[name].get("gate") != "never"), key=rank)
+    return sorted((name for name in plan if name != CORE and (name in changed or plan[name].get("gate") != "changed")), key=rank)
 
 
 def choose_next(plan: Plan, passes: Passes, waiting: list[str], seconds_left: int, core_seconds: int) -> str | None:
@@ -74,7 +75,8 @@ def choose_next(plan: Plan, passes: Passes, waiting: list[str], seconds_left: in
     # Many tests wait for timers, which are not faster on a faster machine.
     factor = max(1, core_seconds / passes.get(CORE, UNKNOWN).seconds)
     for name in waiting:
-        if plan[name].get("gate") == "always" or passes.get(name, UNKNOWN).seconds * factor <= seconds_left:
+        seconds = passes.get(name, UNKNOWN).seconds + plan[name].get("build", 0)
+        if plan[name].get("gate") == "always" or seconds * factor <= seconds_left:
             return name
     return None
 

@@ -24,9 +24,10 @@ PLAN = {
     "networks": {"covers": "networks", "paths": ["agent/network"], "tests": {"clusters": ["sites::a_site"]}},
     "volumes": {"covers": "volumes", "paths": ["agent/volumes"], "tests": {}},
     "images": {"covers": "images", "paths": ["registry/"], "tests": {}},
-    "previous": {"covers": "upgrades", "gate": "never", "tests": {}},
+    "previous": {"covers": "upgrades", "paths": ["proto/"], "gate": "changed", "build": 480, "tests": {}},
 }
 FILES = {"agent/network.rs": "1", "agent/volumes/a.rs": "2", "registry/a.rs": "3", "tests/tests/clusters/sites.rs": "4", "docs/a.md": "5"}
+FILES["proto/a.proto"] = "7"
 PASSES = {name: create_pass(shard, FILES, 300) for name, shard in PLAN.items()}
 
 
@@ -68,7 +69,7 @@ class Record(unittest.TestCase):
         faults, warnings = check_passes(PLAN, PASSES | {"core": Pass(601, "", ""), "images": Pass(481, "", ""), "gone": Pass(1, "", "")})
         self.assertEqual([line.split()[:3] for line in faults], [["gone", "is", "no"], ["the", "core", "took"]])
         self.assertEqual([line.split()[:3] for line in warnings], [["images", "took", "481"]])
-        faults = check_paths(PLAN, {"agent/network.rs": "1", "registry/a.rs": "2"})
+        faults = check_paths(PLAN, {"agent/network.rs": "1", "registry/a.rs": "2", "proto/a.proto": "3"})
         self.assertEqual(faults, ['volumes: no path starts with "agent/volumes"; correct or remove that'])
 
     def test_the_file_survives_a_merge(self) -> None:
@@ -80,8 +81,17 @@ class Record(unittest.TestCase):
 
 class Gate(unittest.TestCase):
     def test_changed_shards_come_first_and_the_commit_chooses_among_the_rest(self) -> None:
-        orders = {tuple(order_for_gate(PLAN, ["core", "volumes", "previous"], f"commit {number}")) for number in range(20)}
+        orders = {tuple(order_for_gate(PLAN, ["core", "volumes"], f"commit {number}")) for number in range(20)}
         self.assertEqual(orders, {("crates", "volumes", "networks", "images"), ("crates", "volumes", "images", "networks")})
+
+    def test_a_changed_protocol_puts_the_last_version_first(self) -> None:
+        changed = list_changed(PLAN, PASSES, FILES | {"proto/a.proto": "8", "agent/volumes/a.rs": "8"})
+        orders = {tuple(order_for_gate(PLAN, changed, f"commit {number}")[:3]) for number in range(20)}
+        self.assertEqual(orders, {("crates", "previous", "volumes")})
+
+    def test_the_build_of_a_shard_needs_time_too(self) -> None:
+        self.assertEqual(choose_next(PLAN, PASSES, ["previous", "images"], 780, 300), "previous")
+        self.assertEqual(choose_next(PLAN, PASSES, ["previous", "images"], 779, 300), "images")
 
     def test_the_first_shard_that_fits_is_next(self) -> None:
         passes = PASSES | {"images": Pass(100, "", "")}

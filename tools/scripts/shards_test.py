@@ -1,8 +1,12 @@
 """Tests of the division into shards. `cargo xtask check` runs them."""
 
+import subprocess
+import tempfile
 import unittest
+from pathlib import Path
+from unittest import mock
 
-from shards import Test, check_division, check_overlaps
+from shards import Test, check_division, check_overlaps, read_sources
 
 PLAN = {
     "core": {"covers": "a little", "tests": {"clusters": ["stack::runs"]}},
@@ -40,3 +44,12 @@ class Shards(unittest.TestCase):
         more = [Test("clusters", f"stack::runs_{number}") for number in range(45)]
         self.assert_lines(check_division(PLAN, TESTS + more[1:]))
         self.assert_lines(check_division(PLAN, TESTS + more), "the core has 46 tests")
+
+
+class Sources(unittest.TestCase):
+    def test_the_changelog_is_no_source_of_a_pass(self) -> None:
+        with tempfile.TemporaryDirectory() as directory, mock.patch("shards.ROOT", Path(directory)):
+            subprocess.run(["git", "init", "--quiet", directory], check=True)
+            for name in ["CHANGELOG.md", "README.md"]:
+                Path(directory, name).write_text("text")
+            self.assertEqual(list(read_sources()), ["README.md"])
