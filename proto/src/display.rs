@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 pub use wharf_cluster::model::strip_digest;
 use wharf_cluster::{
     access::is_route_label,
+    diff::{Difference, diff_templates, list_settings},
     model::{Activity, Commit, DesiredState, NodeState, RUN_STACK, ServiceSpec, TaskState, TaskTemplate},
-    preview::{Difference, diff_templates, list_settings},
 };
 pub use wharf_units::{format_bytes, format_span};
 

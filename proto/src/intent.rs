@@ -1,33 +1,7 @@
-//! The intent of a change, and the amendments with which the controller answers it.
+//! The amendments with which the controller answers the intent of a change.
 
-use crate::{
-    remarks::NoteKind,
-    v1::{PlanIntent, PlannedNote, SpecAmendments, StackSpec},
-};
-use wharf_cluster::{
-    intent::{Intent, KeptImage},
-    keywords::Keyword,
-    model::RestartCondition,
-};
-
-impl From<&PlanIntent> for Intent {
-    fn from(intent: &PlanIntent) -> Self {
-        Intent {
-            outside_services: intent.outside_services.iter().cloned().collect(),
-            has_built: intent.has_built,
-            takes_rolled_back_builds: intent.takes_rolled_back_builds,
-            takes_new_data_images: intent.takes_new_data_images,
-            commit: intent.commit.clone(),
-        }
-    }
-}
-
-impl From<&KeptImage> for PlannedNote {
-    fn from(kept: &KeptImage) -> Self {
-        // Whoever has pushed or committed the other image believes that it runs.
-        PlannedNote::warning(NoteKind::Image, &kept.service, kept.describe())
-    }
-}
+use crate::v1::{SpecAmendments, StackSpec};
+use wharf_cluster::{keywords::Keyword, model::RestartCondition};
 
 impl SpecAmendments {
     /// Turns the requested spec into the final one, for which the plan was made.

@@ -1,8 +1,4 @@
-//! Helpers for the plan of a stack: its conversion from a preview, and what it means.
-
-mod convert;
-
-pub use convert::convert_preview;
+//! What the plan of a stack means.
 
 use crate::stored_texts::is_wait_by_old_text;
 use crate::v1::{PlanStackResponse, PlannedFailure, Service};

@@ -23,8 +23,8 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use uuid::Uuid;
 use wharf_cluster::model::{RegistryReplica, RegistryRoles};
-use wharf_cluster::registry_roles::Primary;
 use wharf_files::clock::read_clock;
+use wharf_standby::registry::Primary;
 
 use crate::access::ACCOUNT_RECORDS;
 use crate::options::StoreOptions;

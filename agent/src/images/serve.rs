@@ -6,8 +6,8 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use tokio::sync::mpsc;
 use wharf_build::exec::Builder;
-use wharf_cluster::image_updates::find_named_version;
 use wharf_cluster::model::{MAX_IMAGE_VOLUMES, PullPolicy};
+use wharf_cluster::named_versions::find_named_version;
 use wharf_cluster::versions::VersionRange;
 use wharf_image::{ImageName, ImagesError, Platform, PushError, StoredImage};
 use wharf_proto::v1::node_images_reply::Reply;

@@ -5,8 +5,7 @@
 use std::time::Duration;
 
 use wharf_cluster::ids::Timestamp;
-use wharf_cluster::model::{RestartCondition, RestartPolicy, TaskState};
-use wharf_cluster::orchestrator::calculate_restart_delay;
+use wharf_cluster::model::{RestartCondition, RestartPolicy, TaskState, calculate_restart_delay};
 
 /// Restarts of a task's program by its node.
 #[derive(Debug, Clone, Default)]

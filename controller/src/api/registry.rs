@@ -18,8 +18,7 @@ use crate::{
 use wharf_cluster::{
     access::{Action, ImageRead, ImageWrite, Refusal, Rights, check_image_read, check_image_write},
     ids::Timestamp,
-    model::HolderRole,
-    registry_roles::ReplicaReport,
+    model::{HolderRole, ReplicaReport},
     sources::list_expired_previews,
     state::State,
 };

@@ -9,7 +9,7 @@
 //! ```
 //!
 //! * `requests`: turns a request into the spec that is proposed; `kept_settings`: what an edit leaves alone
-//! * `change`: the kinds of changes
+//! * `change`: the kinds of changes; `convert`: intents from their messages, and previews to plans
 //! * `effects`: what a change does to data, and the refusal of a loss that its files do not show
 //! * `points`: the restore point of a release, and what a return with the data does
 //! * `unmentioned`: services of inactive profiles, files and variables that are left out, and other projects
@@ -22,6 +22,7 @@
 //! Only an [`ImageReader`] does I/O, so the plans also run without a controller.
 
 mod change;
+mod convert;
 mod effects;
 mod harms;
 mod image_reader;
@@ -62,7 +63,6 @@ use wharf_cluster::{
     state::{Rejection, RejectionKind, State},
 };
 use wharf_proto::{
-    plans::convert_preview,
     remarks::NoteKind,
     restart_policies::keep_restart_policies,
     v1::{
@@ -168,7 +168,7 @@ async fn create_plan(
             preview_command(state, &spec, |spec| change.create_command(spec), &|| caller.is_closed())
                 .map_err(convert_rejection)?
                 .ok_or_else(|| Status::cancelled("the caller of the plan has left"))?;
-        let mut plan = convert_preview(state, &spec, &preview);
+        let mut plan = convert::convert_preview(state, &spec, &preview);
         notes::add_opened_routes(state, &spec, &mut plan.changes);
         // Open ports matter more than the other notes.
         plan.notes.splice(..0, notes::describe_ports(state, &spec));
@@ -229,8 +229,9 @@ fn choose_final_stack(
         amendments.amend(spec);
     }
     let mut built = build(&asked)?;
-    let kept =
-        intent.map(|intent| choose_kept_images(state, &built.spec, &intent.into())).unwrap_or_default();
+    let kept = intent
+        .map(|intent| choose_kept_images(state, &built.spec, &convert::convert_intent(intent)))
+        .unwrap_or_default();
     if let Some(spec) = &mut asked.spec
         && !kept.is_empty()
     {
@@ -243,7 +244,7 @@ fn choose_final_stack(
     }
     let followed = built.followed_images.into_iter();
     let notes = followed.map(|(service, text)| PlannedNote::note(NoteKind::Image, service, text));
-    let notes = notes.chain(kept.iter().map(PlannedNote::from)).chain(built.notes).collect();
+    let notes = notes.chain(kept.iter().map(convert::describe_kept_image)).chain(built.notes).collect();
     Ok(FinalStack { spec: built.spec, amendments, notes })
 }
 

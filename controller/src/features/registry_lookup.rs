@@ -18,8 +18,8 @@ use crate::{
 };
 use wharf_cluster::{
     ids::NodeId,
-    image_updates::find_named_version,
     model::{DOCKER_HUB, NodeState, PROBED_REPOSITORY, Service, image_registry},
+    named_versions::find_named_version,
     state::State,
     trust::choose_trusted_nodes,
     versions::VersionRange,

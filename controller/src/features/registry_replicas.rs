@@ -17,8 +17,8 @@ use wharf_cluster::{
     access::is_own_registry,
     command::Command,
     level::Level,
-    model::RegistryRoles,
-    registry_roles::{Decision, RegistryFacts, ReplicaReport, ReplicaReports},
+    model::{RegistryRoles, ReplicaReport},
+    registry_roles::{Decision, RegistryFacts, ReplicaReports},
     state::State,
 };
 

@@ -37,10 +37,13 @@ use wharf_cluster::{
     handlers::derive_events,
     ids::{NodeId, Timestamp},
     level::Level,
-    model::{NodeState, StandbyChange, StandbyPhase},
+    model::{
+        NodeState, StandbyChange, StandbyPhase,
+        fencing::{FENCE_TIME, Leftover, grants_lease},
+    },
     standby::{
-        FENCE_TIME, Leftover, Planner, Unit, grants_lease, is_home, judge_leftover, list_safe_ancestors,
-        may_be_last_copy, must_release_writer, stays_plain,
+        Planner, Unit, is_home, judge_leftover, list_safe_ancestors, may_be_last_copy, must_release_writer,
+        stays_plain,
     },
     state::State,
 };

@@ -4,6 +4,7 @@
 
 mod difference;
 mod drift;
+mod listing;
 mod objects;
 mod ports;
 mod settings;
@@ -12,6 +13,7 @@ mod values;
 pub use difference::{Difference, DifferenceKind, Disclosure};
 pub(crate) use drift::list_changed_settings;
 pub use drift::list_changes_by_hand;
+pub use listing::list_settings;
 pub use objects::{diff_networks, diff_volumes};
 pub(crate) use settings::{Setting, collect_settings, split_map_entry};
 pub(crate) use values::Notation;

@@ -13,21 +13,19 @@
 //!
 //! * `advice`: the next step of a person
 //! * `choice`: which of a registry's images are candidates
-//! * `named_versions`: the version that an image names
 //! * `kept_images`: keeps an unchanged file from undoing an update
 //! * `outdated`: what `wharf outdated` offers, also without a policy
 
 mod advice;
 mod choice;
 mod kept_images;
-mod named_versions;
 mod outdated;
 
 pub use crate::databases::{MajorUpgrade, find_major_upgrade, hides_major_version};
+pub use crate::model::update_stage::Stage;
 pub use advice::Advice;
-pub use choice::{ImageVariant, Question, RegistryAnswers, Variants, choose_images, list_platforms};
+pub use choice::{Question, RegistryAnswers, Variants, choose_images, list_platforms};
 pub use kept_images::keep_followed_images;
-pub use named_versions::find_named_version;
 pub use outdated::{HigherTag, Restriction, choose_higher_tags, find_restriction, select_higher_tags};
 
 use crate::{
@@ -48,7 +46,7 @@ use crate::{
     update_policy::{find_active_policy, find_policy, list_companions},
 };
 use advice::{create_update_command, list_update_commands};
-use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use wharf_units::CommandLine;
 
 /// Shortest delay after a failed check, unless the policy's interval is shorter.
@@ -59,35 +57,6 @@ const MAX_OBSTACLE_LENGTH: usize = 700;
 const MAX_VERSIONS: usize = 8;
 /// Number of restarts in a row from which a service counts as failing.
 const FAILING_RESTARTS: u32 = 2;
-
-/// Progress of a service towards its newest image.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stage {
-    /// There is no new image to install.
-    Current,
-    /// There is a higher tag or another image, which the service does not get.
-    Ignored,
-    /// There is a new image, which is only reported.
-    Available,
-    /// A new image waits for its age, for the window, or for the service.
-    Waiting,
-    /// The update begins now, with a backup if a volume has backup settings.
-    Due,
-    /// The tasks are being replaced.
-    Updating,
-    /// The newest image was rolled back.
-    Failed,
-    /// A new image needs a person: the backup fails, data is at risk, or the service's author lacks a right.
-    Blocked,
-    /// The registry gives no answer.
-    Unchecked,
-}
-
-impl fmt::Display for Stage {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&format!("{self:?}").to_lowercase())
-    }
-}
 
 /// State of a service that follows new images, for people.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -34,6 +34,7 @@ pub mod image_updates;
 pub mod intent;
 pub mod level;
 pub mod model;
+pub mod named_versions;
 pub mod notices;
 pub mod orchestrator;
 pub mod peer_paths;

@@ -34,12 +34,15 @@ mod default_restart;
 mod delegate;
 mod deleted_volume;
 mod dependency;
+mod deployment_message;
 mod device;
 mod directory;
 mod drain;
 mod encrypted_values;
 pub mod expand;
+pub mod fencing;
 mod file;
+mod former_copy;
 mod hooks;
 mod image_updates;
 mod image_volume;
@@ -48,11 +51,13 @@ mod kernel_settings;
 pub mod keywords;
 mod known_secrets;
 mod legacy;
+mod legacy_messages;
 mod levels;
 pub mod local_name;
 mod log_driver;
 mod network;
 mod node;
+pub mod note;
 mod notice;
 mod notify;
 mod one_off;
@@ -67,6 +72,7 @@ mod proxy;
 mod published_port;
 mod registry;
 mod release;
+mod restart_delay;
 mod restore_point;
 mod rollout;
 mod scaling;
@@ -83,6 +89,7 @@ mod task;
 mod template;
 mod token;
 mod trust;
+pub mod update_stage;
 mod volume;
 mod volume_copy;
 mod volume_limit;
@@ -103,7 +110,7 @@ pub use backup::{
     REPOSITORY_SECRETS, RETENTION_RULES, RepositoryCheck, UnfinishedRestore, UnfinishedWork, can_copy_volume,
     find_pattern_policy,
 };
-pub use balance::{BalanceSettings, MOVE_TIMEOUT, RebalanceGoal, RebalanceMove};
+pub use balance::{BalanceSettings, MAX_MEASURED_TASKS, MOVE_TIMEOUT, RebalanceGoal, RebalanceMove};
 pub(crate) use branch_preview::format_host_prefix;
 pub use branch_preview::{PREVIEW_MARK, find_preview_label};
 pub use canary::{Canary, CanaryVerdict};
@@ -126,21 +133,23 @@ pub use deleted_volume::{
     Custody, DELETED_VOLUME_TIME, DeletedVolume, DeletedVolumeReport, DeletionNews, DeletionOrder,
 };
 pub use dependency::{Condition, Dependency};
+pub use deployment_message::DeploymentMessage;
 pub use device::{DeviceRequest, NodeDevice, WHOLE_DEVICE, choose_devices};
 pub use directory::{
     DirectoryEvidence, DirectoryKey, SlotDirectory, is_program_directory, is_system_directory,
 };
-pub use drain::Drain;
+pub use drain::{Drain, STOP_OVERHEAD};
 pub use encrypted_values::{
     ENVIRONMENT_TARGET, decode_marked_values, encode_marked_values, format_mark, insert_marked_values,
     replace_marks,
 };
 pub use file::{Blob, FileKind, FileSpec, FileUse, FileVersion, StoredFile};
+pub use former_copy::{find_former_epoch, format_replaced_snapshot_name, format_standby_snapshot_name};
 pub use hooks::{Hook, Hooks, refers_to_image};
 pub(crate) use image_updates::has_same_digest;
 pub use image_updates::{
     ExcludedImage, Exclusion, ImageCandidate, ImageCheckResult, ImageFindings, ImageHistory, ImageLabels,
-    ImageParts, ImagePolicy, ImageSetback, InstalledImage, find_program,
+    ImageParts, ImagePolicy, ImageSetback, ImageVariant, InstalledImage, find_program,
 };
 pub(crate) use image_volume::parse_slot_volume_path;
 pub use image_volume::{
@@ -187,17 +196,21 @@ pub use proxy::{
 };
 pub use published_port::{PortBinding, PublishedPort};
 pub use registry::{
-    DOCKER_HUB, PROBED_REPOSITORY, Registry, RegistryLogin, RegistryReplica, RegistryRoles, RoleGuards,
-    explicit_registry, image_registry, qualify_image_name, strip_registry,
+    DOCKER_HUB, PROBED_REPOSITORY, Registry, RegistryLogin, RegistryReplica, RegistryRoles, ReplicaReport,
+    RoleGuards, WRITES_PER_EPOCH, count_writes_before, explicit_registry, image_registry, qualify_image_name,
+    strip_registry,
 };
 pub use release::{
     Acceptance, Baseline, Progress, Release, ReleaseOrigin, ReleaseOutcome, RollbackHints, ServiceChange,
 };
+pub use restart_delay::{MAX_COUNTED_RESTARTS, STABLE_RUN_TIME, calculate_restart_delay};
 pub use restore_point::{
     Gap, HeldService, MAX_OPTIONAL_BYTES, POINT_LIFETIME, PointData, PointStep, RESTORE_POINT_LABEL,
     RUN_IMAGE_LABEL, RestorePoint, RestoredPoint, ReturnObstacle,
 };
-pub use rollout::{FailureAction, Order, RollbackCause, Rollout, RolloutState, UpdateConfig};
+pub use rollout::{
+    FailureAction, NO_EARLIER_VERSION, Order, RollbackCause, Rollout, RolloutState, UpdateConfig,
+};
 pub(crate) use scaling::count_replicas;
 pub use scaling::{Activity, ScalePolicy, ScalingChange, ScalingHistory, ScalingObstacle};
 pub use schedule::{Execution, ExecutionState, KEPT_EXECUTIONS, Overlap, Schedule};
@@ -207,7 +220,7 @@ pub use service::{
 };
 pub use shared_namespaces::SharedNamespaces;
 pub use source::{
-    Commit, Deployment, DeploymentState, FormerPreview, Revision, ServiceSpecs, Source, SourceError,
+    Commit, Deployment, DeploymentState, FORGES, FormerPreview, Revision, ServiceSpecs, Source, SourceError,
     SourceSecret, SourceSpec, SourceStack, Trial, TrialPhase,
 };
 pub use stack::{FailedBuild, Stack, StackSpec};
@@ -215,11 +228,10 @@ pub use standalone_container::{
     ContainerHealth, ContainerPhase, ContainerRestart, ContainerState, Lifecycle,
 };
 pub use standby::{
-    DelayCause, Failover, KnownRound, LeftData, Standby, StandbyArbiter, StandbyChange, StandbyDelay,
-    StandbyHistory, StandbyOrder, StandbyPhase, StandbyPolicy, StandbyStep, count_lost_seconds,
+    DelayCause, Failover, KEPT_PREFIX, KnownRound, LeftData, Standby, StandbyArbiter, StandbyChange,
+    StandbyDelay, StandbyHistory, StandbyOrder, StandbyPhase, StandbyPolicy, StandbyStep, count_lost_seconds,
     format_kept_snapshot_name,
 };
-pub(crate) use standby::{KEPT_PREFIX, format_epoch, parse_epoch};
 pub use stop::{Stop, Switch};
 pub use subnet::{IPV6_PREFIX_LENGTH, Subnet, SubnetError, ipv6_of};
 pub use task::{

@@ -65,11 +65,9 @@ mod unreplaced_tasks;
 mod verdict;
 
 pub use crate::state::{ReconcileQueue, Scope};
-pub use backoff::calculate_restart_delay;
 pub(crate) use budget::count_stoppable_tasks;
-pub use drain::{DrainProgress, STOP_OVERHEAD, Shortfall, follow_drain};
+pub use drain::{DrainProgress, Shortfall, follow_drain};
 pub(crate) use global::list_unfilled_nodes;
-pub use restart::MAX_COUNTED_RESTARTS;
 pub(crate) use scale_down::choose_surplus_slots;
 pub use start_order::{follows_outage, list_awaited_services, plan_start_without_controllers};
 pub(crate) use unreplaced_tasks::{MAX_SLOT_FAILURES, explain_lasting_failure};

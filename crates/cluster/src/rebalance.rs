@@ -16,4 +16,4 @@ pub use crate::model::MOVE_TIMEOUT;
 pub use automatic::Rebalancer;
 pub use plan::{MAX_MOVES, NodeGain, RebalancePlan, Selection, ServiceGain, plan_rebalance};
 pub use progress::{MoveProgress, follow_moves};
-pub use report::{MAX_MEASURED_TASKS, NodeReport};
+pub use report::NodeReport;

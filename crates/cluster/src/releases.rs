@@ -27,7 +27,6 @@ mod undo;
 
 pub use builds::{RolledBackBuild, find_rolled_back_build, keep_base_images, list_rolled_back_builds};
 pub use data_risks::{DataRisk, RiskKind, find_undo_risk, shares_all_data_with_canary};
-pub use failures::NO_EARLIER_VERSION;
 pub(crate) use failures::{RollbackObstacle, plan_failure};
 pub use kept::{Kept, list_kept_by_plan, list_kept_by_release, list_not_undone};
 pub use left_failures::find_left_failure;

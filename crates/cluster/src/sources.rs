@@ -11,8 +11,6 @@
 mod availability;
 mod cleanup;
 mod legacy;
-mod legacy_messages;
-mod message;
 mod previews;
 mod references;
 mod remote;
@@ -25,9 +23,8 @@ pub use crate::{
 };
 pub use availability::plan_skip;
 pub use cleanup::{DEFAULT_KEEP_TIME, list_expired_previews, plan_cleanups};
-pub use message::DeploymentMessage;
 pub use previews::{adapt_for_preview, separate_networks};
 pub use references::{Listing, list_poll_arguments, plan_poll};
 pub use remote::{Remote, Scheme};
-pub use settings::{FORGES, check_source};
+pub use settings::check_source;
 pub use verdict::judge_trial;

@@ -1,14 +1,15 @@
 //! Asynchronous replication and failover of volumes (docs/adr/0049-a-standby-gets-snapshots-of-btrfs.md).
 //!
 //! The *writer* is the node whose tasks use a volume. In each *round*, it sends a snapshot to the *standby*
-//! node. Rounds and failovers concern a whole standby unit (`Unit`).
+//! node. Rounds and failovers concern a whole standby unit (`Unit`). This is the leader's side. The crate
+//! `wharf-standby` has the rules of the nodes, which ensure that there are never two writers.
 //!
-//! * `member`: rules of a writer and of a standby, which ensure that there are never two writers
-//! * `arbiter`: a third node that renews the lease in a cluster with few controllers
+//! * `arbiter`: chooses a third node that renews the lease in a cluster with few controllers
 //! * `planner`: rules of the leader; `grouping`: finds the volumes that form a unit
 //! * `failover`: conditions of an automatic failover; `users`: tasks that have to stop, or must not
 //! * `limits`: what a standby does not protect, for plans and problems
-//! * `lineage`: rules by which a node keeps or deletes its copy; `leftovers`: answers nodes without a role
+//! * `abandoned`: writes that a return to the previous writer has left
+//! * `leftovers`: answers nodes without a role
 //!
 //! # Phases of a unit
 //!
@@ -24,27 +25,21 @@
 //! A handover is planned, and loses nothing. A takeover is the failover from a lost writer. It loses the
 //! writes since the last copy, so it needs a user's consent if they exceed `max_loss`.
 
+mod abandoned;
 mod arbiter;
 mod failover;
 mod grouping;
 mod leftovers;
 mod legacy;
 mod limits;
-mod lineage;
-mod member;
 mod planner;
 mod users;
 
-pub use crate::{model::format_kept_snapshot_name, state::volumes::standby_units::Unit};
-pub use arbiter::Arbitration;
+pub use crate::state::volumes::standby_units::Unit;
+pub use abandoned::find_abandoned_writes;
 pub use failover::{find_failover_obstacle, is_loss_allowed};
-pub use leftovers::{Leftover, is_home, judge_leftover, list_safe_ancestors, may_be_last_copy};
+pub use leftovers::{is_home, judge_leftover, list_safe_ancestors, may_be_last_copy};
 pub use limits::{list_limits, list_uncopied_writes, loses_quorum, must_release_writer};
-pub use lineage::{
-    MAX_ANCESTORS, add_ancestors, find_abandoned_writes, find_former_epoch, find_round_time,
-    format_replaced_snapshot_name, format_standby_snapshot_name, is_writer_outdated, lacks_round, name_round,
-};
-pub use member::{FENCE_TIME, LEASE, Member, Observations, Report, grants_lease};
 pub use planner::Planner;
 pub(crate) use planner::is_being_handed_over;
 pub use users::{find_lasting_user, stays_plain};

@@ -6,13 +6,12 @@ use std::time::Duration;
 use wharf_cluster::{
     access::find_service_owner,
     ids::Timestamp,
-    image_updates::{Advice, Assessment, Stage},
+    image_updates::{Advice, Assessment},
     model::{
-        Commit, Deployment, DeploymentState, NotifyTarget, RollbackCause, Service, Source, SourceStack,
-        TaskState,
+        Commit, Deployment, DeploymentMessage, DeploymentState, NotifyTarget, RollbackCause, Service, Source,
+        SourceStack, TaskState, update_stage::Stage,
     },
     releases::points::has_data_returned,
-    sources::DeploymentMessage,
     state::State,
 };
 use wharf_proto::v1::{Problem, Remedy};

@@ -17,10 +17,13 @@ use std::time::Duration;
 use wharf_cluster::{
     access::find_volume_owner,
     ids::{NodeId, Timestamp},
-    model::{CopyRole, DelayCause, Failover, NodeState, StandbyPhase, Volume, count_lost_seconds},
+    model::{
+        CopyRole, DelayCause, Failover, NodeState, StandbyPhase, Volume, count_lost_seconds, fencing::LEASE,
+        find_former_epoch, format_kept_snapshot_name,
+    },
     standby::{
-        LEASE, Unit, find_abandoned_writes, find_failover_obstacle, find_former_epoch, find_lasting_user,
-        format_kept_snapshot_name, is_loss_allowed, list_limits, list_uncopied_writes,
+        Unit, find_abandoned_writes, find_failover_obstacle, find_lasting_user, is_loss_allowed, list_limits,
+        list_uncopied_writes,
     },
     state::{KnownCopy, State},
 };

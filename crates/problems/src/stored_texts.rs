@@ -1,10 +1,7 @@
 //! Reads the facts that stored state and the reports of agents have only as text. The texts in this module
 //! are stored, so they must not change.
 
-use wharf_cluster::{
-    model::{BackupWarnings, Deployment},
-    releases::NO_EARLIER_VERSION,
-};
+use wharf_cluster::model::{BackupWarnings, Deployment, NO_EARLIER_VERSION};
 use wharf_proto::v1::{Rollout, RouteOutcomes};
 
 /// Message of a deployment that waits, because it would only repeat the one that is on trial.

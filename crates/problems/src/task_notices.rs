@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use wharf_cluster::{
     access::{Action, Rights},
-    image_updates::{Stage, assess},
-    model::{Service, StopReason, Task, strip_digest},
+    image_updates::assess,
+    model::{Service, StopReason, Task, strip_digest, update_stage::Stage},
     state::State,
 };
 use wharf_proto::v1::Notice;

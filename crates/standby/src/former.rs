@@ -9,8 +9,8 @@ use crate::{
 use std::collections::BTreeMap;
 use wharf_cluster::{
     ids::Timestamp,
+    model::{fencing::Leftover, format_standby_snapshot_name},
     planted_bugs::{self, Bug},
-    standby::{Leftover, format_standby_snapshot_name},
 };
 
 /// Work on one former copy. Its subvolume goes with the data of its last volume.
@@ -115,7 +115,7 @@ impl Record {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use wharf_cluster::standby::name_round;
+    use crate::name_round;
 
     #[test]
     fn the_former_copy_of_an_idle_standby_is_older_than_the_data_of_its_writer() {

@@ -4,8 +4,7 @@ use crate::record::{Record, Role, Writer};
 use std::collections::BTreeMap;
 use wharf_cluster::{
     ids::{NodeId, Timestamp},
-    model::StandbyOrder,
-    standby::Leftover,
+    model::{StandbyOrder, fencing::Leftover},
 };
 
 /// The leader's instruction for the writer or the standby of a unit.

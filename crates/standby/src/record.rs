@@ -1,6 +1,6 @@
 //! Durable state of a node in one unit. A change takes effect only after it is on the disk.
 
-use crate::stored::StoredRecord;
+use crate::{Member, find_round_time, stored::StoredRecord};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -8,7 +8,7 @@ use std::{
 };
 use wharf_cluster::{
     ids::{NodeId, Timestamp},
-    standby::{Leftover, Member, find_round_time},
+    model::fencing::Leftover,
 };
 
 /// Durable state of this node in a unit.
@@ -238,7 +238,7 @@ mod tests {
     #[test]
     fn a_received_copy_is_not_dated_by_a_clock_that_was_ahead() {
         let now = Timestamp(1_800_000_000_000);
-        let round = wharf_cluster::standby::name_round(now.plus_millis(3_600_000), &[], 1);
+        let round = crate::name_round(now.plus_millis(3_600_000), &[], 1);
         let held = Held { copy: Some(round), copied_at: Some(now), copy_epoch: 1, ..Held::default() };
         let record = Record { held, ..Record::default() };
         assert_eq!([record.find_copy_time(now), record.find_kept_time(now)], [Some(now); 2]);

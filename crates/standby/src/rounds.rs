@@ -2,6 +2,7 @@
 //! order in which a round needs them. The agent's `sender` and `receiver` have the messages.
 
 use crate::{
+    find_round_time, is_writer_outdated,
     record::Record,
     status::{Clocks, OUTDATED, Status},
     step::Write,
@@ -11,7 +12,6 @@ use std::time::Duration;
 use wharf_cluster::{
     ids::{NodeId, Timestamp},
     planted_bugs::{self, Bug},
-    standby::{find_round_time, is_writer_outdated},
 };
 
 /// Interval at which the time of the last contact is written to disk.

@@ -1,7 +1,10 @@
 //! State of a node in a unit that is not stored, and what follows from it: whether a task may start, and the
 //! reports to the leader.
 
-use crate::record::{Record, Role};
+use crate::{
+    Observations,
+    record::{Record, Role},
+};
 use anyhow::{Result, bail, ensure};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,8 +12,7 @@ use std::{
 };
 use wharf_cluster::{
     ids::{TaskId, Timestamp},
-    model::{CopyRole, StandbyPhase, VolumeCopy},
-    standby::{Observations, Report},
+    model::{CopyRole, StandbyPhase, VolumeCopy, fencing::Report},
 };
 
 /// Minimum remaining time of the lease for a task to start.
@@ -275,8 +277,8 @@ impl Status {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Order;
-    use wharf_cluster::{ids::NodeId, model::StandbyOrder, standby::name_round};
+    use crate::{Order, name_round};
+    use wharf_cluster::{ids::NodeId, model::StandbyOrder};
 
     #[test]
     fn the_data_of_a_stopped_writer_is_later_than_its_last_round() {

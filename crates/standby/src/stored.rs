@@ -1,12 +1,12 @@
 //! Form of a record on the disks of nodes: one flat object, which older agents also read after a downgrade.
 
-use crate::record::{Held, Record, Role, Wanted, Writer};
+use crate::{
+    Member,
+    record::{Held, Record, Role, Wanted, Writer},
+};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-use wharf_cluster::{
-    ids::NodeId,
-    standby::{Leftover, Member},
-};
+use wharf_cluster::{ids::NodeId, model::fencing::Leftover};
 
 /// The fields of the roles that the node does not have are stored with their defaults.
 #[derive(Default, Serialize, Deserialize)]

@@ -5,8 +5,7 @@ use crate::v1;
 use std::collections::BTreeMap;
 use wharf_cluster::{
     ids::Timestamp,
-    image_updates::ImageVariant,
-    model::ImageParts,
+    model::{ImageParts, ImageVariant},
     update_policy::WATCHTOWER_PREFIX,
     versions::{Version, VersionRange, list_specific_tags},
 };

@@ -3,14 +3,13 @@
 
 use crate::v1;
 use wharf_cluster::ids::Millis;
-use wharf_cluster::model::{Deployment, SourceSpec};
-use wharf_cluster::sources::DeploymentMessage;
+use wharf_cluster::model::{Deployment, DeploymentMessage, SourceSpec};
 
 /// Converts between two types with the same fields. The fields after the semicolon are durations.
 macro_rules! convert_settings {
     ($($field:ident),*; $($duration:ident),*) => {
         impl From<v1::SourceSettings> for SourceSpec {
-            /// The result is not checked: see [`wharf_cluster::sources::check_source`].
+            /// The result is not checked: the controller calls `check_source`.
             fn from(message: v1::SourceSettings) -> Self {
                 SourceSpec { $($field: message.$field,)* $($duration: Millis(message.$duration)),* }
             }

@@ -12,8 +12,10 @@ use crate::{limits::reject_if, v1};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use wharf_cluster::{
     ids::{Millis, NodeId, TaskId, Timestamp, to_millis},
-    model::{CopyRole, StandbyOrder, StandbyPhase, StandbyPolicy, VolumeCopy},
-    standby::{Leftover, MAX_ANCESTORS, Report},
+    model::{
+        CopyRole, StandbyOrder, StandbyPhase, StandbyPolicy, VolumeCopy,
+        fencing::{Leftover, MAX_ANCESTORS, Report},
+    },
 };
 
 /// Largest length of a node's error in characters. It is limited because the leader may write the error to

@@ -10,9 +10,9 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use tokio::time::{sleep, timeout};
 use wharf_cluster::model::RegistryRoles;
-use wharf_cluster::registry_roles::Primary;
 use wharf_identity::Connected;
 use wharf_proto::v1::ReportReplicaRequest;
+use wharf_standby::registry::Primary;
 
 use super::{FollowedPrimary, Record, Replication, Role, is_empty};
 use crate::cluster::report_replica;

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::Method;
-use wharf_cluster::registry_roles::count_writes_before;
+use wharf_cluster::model::count_writes_before;
 use wharf_image::RegistryOptions;
 use wharf_image::registry::RegistryClient;
 

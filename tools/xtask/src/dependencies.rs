@@ -35,7 +35,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
         "build client cluster codec compose console engine identity image logging metrics notify problems proto routes traces",
     ),
     ("agent", "adopt build cluster engine identity image logging metrics proto routes runtime standby"),
-    ("registry", "cluster identity image logging proto"),
+    ("registry", "cluster identity image logging proto standby"),
     ("ctl-base", "client cluster identity image proto traces"),
     ("machines", "build client cluster ctl-base identity problems proto"),
     (

@@ -15,9 +15,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::Result;
-use wharf_cluster::standby::{MAX_ANCESTORS, add_ancestors, name_round};
+use wharf_cluster::model::fencing::MAX_ANCESTORS;
 use wharf_files::{Durability, if_exists, run_blocking, write_atomically};
-use wharf_standby::Lineage;
+use wharf_standby::{Lineage, add_ancestors, name_round};
 
 use super::placement::Placement;
 use super::store::{Store, is_snapshot_name};

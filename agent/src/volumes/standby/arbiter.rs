@@ -12,10 +12,10 @@ use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 use wharf_cluster::ids::NodeId;
 use wharf_cluster::model::StandbyOrder;
-use wharf_cluster::standby::Arbitration;
 use wharf_proto::v1::standby_frame::Frame;
 use wharf_proto::v1::{self, StandbyReport};
 use wharf_runtime::lease::read_clock;
+use wharf_standby::Arbitration;
 
 use super::link::{receive, receive_done, send};
 use super::sender::{ASK_INTERVAL, ASK_TIMEOUT};

@@ -236,8 +236,7 @@ async fn feed_receiver(mut stdin: ChildStdin, name: &str, link: &mut NodeLink) -
 
 #[cfg(test)]
 mod tests {
-    use wharf_cluster::model::StandbyOrder;
-    use wharf_cluster::standby::Leftover;
+    use wharf_cluster::model::{StandbyOrder, fencing::Leftover};
 
     use super::*;
 

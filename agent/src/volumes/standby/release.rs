@@ -1,5 +1,5 @@
 //! Lets a writer outlive the reboot of a machine that has both its standby and a needed controller, which
-//! are the two sources of its lease. The rules are in `wharf_cluster::standby::Member`.
+//! are the two sources of its lease. The rules are in `wharf_standby::Member`.
 //!
 //! ```text
 //! writer                        standby

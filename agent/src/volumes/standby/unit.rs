@@ -6,7 +6,7 @@
 //!   enforce by killing their containers. The leader or the standby renews it. It is unlimited until the
 //!   first round (snapshot transfer) of an epoch ends, because the standby cannot take over without a copy.
 //!
-//! The rules for the deadline are in `wharf_cluster::standby::Member`. Its times are on the clock that starts
+//! The rules for the deadline are in `wharf_standby::Member`. Its times are on the clock that starts
 //! with the machine (`read_clock`). The *store* is the btrfs that has the volumes' data, in its subvolume
 //! `live`.
 
@@ -20,7 +20,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use wharf_cluster::standby::LEASE;
+use wharf_cluster::model::fencing::LEASE;
 use wharf_files::{if_exists, run_blocking, sync_parent};
 use wharf_proto::v1::StandbyReport;
 use wharf_runtime::lease::{read_clock, read_deadline, write_deadline};

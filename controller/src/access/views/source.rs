@@ -6,9 +6,9 @@ use crate::core::Core;
 use wharf_cluster::{
     access::{Action, Rights},
     event::Event,
-    model::{self, FormerPreview, SourceSecret},
+    model::{self, DeploymentMessage, FormerPreview, SourceSecret},
     releases::find_rolled_back_build,
-    sources::{DeploymentMessage, list_changes_by_hand},
+    sources::list_changes_by_hand,
     state::State,
 };
 use wharf_problems::find_repeated_deployment;

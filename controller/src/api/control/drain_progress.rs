@@ -10,8 +10,8 @@ use crate::{
 };
 use wharf_cluster::{
     ids::{TaskId, Timestamp, to_millis},
-    model::{Availability, Mode, Node, NodeState, Service, TaskState},
-    orchestrator::{STOP_OVERHEAD, follow_drain},
+    model::{Availability, Mode, Node, NodeState, STOP_OVERHEAD, Service, TaskState},
+    orchestrator::follow_drain,
     state::State,
 };
 use wharf_proto::v1::{DrainProgress, GetDrainRequest, StrandedService};

@@ -20,7 +20,8 @@ use parking_lot::Mutex;
 use crate::{core::Extension, leader::dispatcher::Sessions};
 use wharf_cluster::{
     ids::{NodeId, TaskId, Timestamp},
-    rebalance::{MAX_MEASURED_TASKS, NodeReport},
+    model::MAX_MEASURED_TASKS,
+    rebalance::NodeReport,
     state::State,
 };
 use wharf_proto::{

@@ -26,6 +26,7 @@ use wharf_cluster::{
     keywords::Keyword,
     model::{DataId, RUN_STACK, StackSpec, find_volume_owner},
     preview::preview,
+    preview::weigh_effect,
     releases::{DataRisk, find_undo_risk, shares_all_data_with_canary},
     state::State,
 };
@@ -261,8 +262,7 @@ pub(super) fn add_to_plan(
         }
         let is_shown_by_file =
             effect.is_shown_by_file && !omission.as_ref().is_some_and(|omission| hides(omission, &effect));
-        let severity =
-            if is_shown_by_file { Severity::weigh_effect(state, &effect) } else { Some(Severity::Danger) };
+        let severity = if is_shown_by_file { weigh_effect(state, &effect) } else { Some(Severity::Danger) };
         plan.has_unshown_loss |= !is_shown_by_file;
         if effect.cuts_off() {
             cut_off.insert(service.clone());

@@ -48,9 +48,10 @@ use wharf_cluster::{
     keywords::Keyword,
     level::Level,
     model::{
-        Commit, Deployment, DeploymentState, PullPolicy, RestartOrigin, ServiceName, Source, SourceStack,
+        Commit, Deployment, DeploymentMessage, DeploymentState, PullPolicy, RestartOrigin, ServiceName,
+        Source, SourceStack,
     },
-    sources::{DeploymentMessage, plan_skip, separate_networks},
+    sources::{plan_skip, separate_networks},
     state::State,
 };
 use wharf_problems::{REPEATS_FAILURE, REPEATS_TRIAL};

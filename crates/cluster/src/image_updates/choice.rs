@@ -11,7 +11,7 @@
 use super::{is_new_image, list_names_to_check};
 use crate::{
     ids::Timestamp,
-    model::{ExcludedImage, Exclusion, ImageFindings, ImageParts, ImagePolicy, Service},
+    model::{ExcludedImage, Exclusion, ImageFindings, ImageParts, ImagePolicy, ImageVariant, Service},
     state::State,
     update_policy::find_restraining_label,
     versions::Version,
@@ -32,19 +32,6 @@ const FIRST_REAL_TIME: Timestamp = Timestamp(946_684_800_000);
 pub(super) const MAX_ROUNDS: usize = 12;
 /// Longest label in the state, in characters.
 const MAX_LABEL_LENGTH: usize = 100;
-
-/// Image that one platform would run.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ImageVariant {
-    /// Digest of its configuration.
-    pub id: String,
-    /// False if it is for another architecture that the platform can run, such as 386.
-    pub is_native: bool,
-    /// Time of its build; 0 if it names none.
-    pub created: Timestamp,
-    /// Its labels for Watchtower.
-    pub labels: BTreeMap<String, String>,
-}
 
 /// Images behind one digest, by platform.
 pub type Variants = BTreeMap<String, ImageVariant>;

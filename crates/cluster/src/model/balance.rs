@@ -5,6 +5,9 @@ use crate::ids::{Millis, NodeId, TaskId};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
+/// Number of tasks whose memory a node reports.
+pub const MAX_MEASURED_TASKS: usize = 16;
+
 /// Settings of the whole cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

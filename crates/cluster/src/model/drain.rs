@@ -3,6 +3,11 @@
 use super::{Node, RolloutState, Service, UpdateConfig, is_default, task::UNHEALTHY_START_TIMEOUT};
 use crate::ids::{Millis, ServiceId, Timestamp};
 use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+/// Time that the stop of a task takes besides its grace period: other nodes withdraw it, its connections end,
+/// and its agent reports the end.
+pub const STOP_OVERHEAD: Duration = Duration::from_secs(3);
 
 /// Drain that has begun to move the replicas of a node within the budgets of their services.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

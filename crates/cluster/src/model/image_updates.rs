@@ -239,3 +239,16 @@ pub fn find_program(image: &str) -> &str {
     let name = name.rsplit_once('/').map_or(name, |(_, name)| name);
     name.split_once(':').map_or(name, |(name, _)| name)
 }
+
+/// Image that one platform would run.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ImageVariant {
+    /// Digest of its configuration.
+    pub id: String,
+    /// False if it is for another architecture that the platform can run, such as 386.
+    pub is_native: bool,
+    /// Time of its build; 0 if it names none.
+    pub created: Timestamp,
+    /// Its labels for Watchtower.
+    pub labels: BTreeMap<String, String>,
+}

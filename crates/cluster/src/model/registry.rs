@@ -176,3 +176,35 @@ pub fn qualify_image_name<'a>(image: &'a str, default: &str) -> Cow<'a, str> {
         Cow::Owned(format!("{default}/{image}"))
     }
 }
+
+/// State of a replica, which it reports every second.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ReplicaReport {
+    /// Replica that sends the report.
+    pub replica: RegistryReplica,
+    /// Id in the certificate of the sender.
+    pub identity: String,
+    /// Last roles that have included the sender.
+    pub roles: Option<RegistryRoles>,
+    /// Number of the last write in its store. Later epochs have higher numbers.
+    pub writes: u64,
+    /// True if its store has neither images nor accounts.
+    pub is_empty: bool,
+    /// True until the process has received a decision.
+    pub is_starting: bool,
+    /// True if a change of the primary would interrupt no client.
+    pub is_idle: bool,
+    /// Standbys that a primary proposes as being in sync.
+    pub in_sync: BTreeSet<RegistryReplica>,
+}
+
+/// Size of the range of write numbers in an epoch of a registry.
+pub const WRITES_PER_EPOCH: u64 = 1 << 32;
+
+/// Returns the number after which the writes of an epoch (the period of one primary) are counted. Each epoch
+/// has its own range of numbers, so the writes of a new primary have higher numbers than any unacknowledged
+/// writes of the former primary.
+#[must_use]
+pub fn count_writes_before(epoch: u64) -> u64 {
+    epoch.saturating_mul(WRITES_PER_EPOCH)
+}

@@ -9,6 +9,9 @@ use crate::{
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
+/// End of the reason of a failure that is not rolled back, because nothing before it has worked.
+pub const NO_EARLIER_VERSION: &str = "there is no earlier version to return to";
+
 /// Default of [`UpdateConfig::monitor`].
 const DEFAULT_MONITOR: Millis = Millis::from_secs(5);
 

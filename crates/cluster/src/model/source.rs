@@ -13,6 +13,9 @@ use crate::{
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, sync::Arc};
 
+/// Kinds of Git hosting services (*forges*) to which the cluster can report the result of a commit.
+pub const FORGES: [&str; 4] = ["github", "gitlab", "gitea", "bitbucket"];
+
 /// Number of characters by which people name a commit.
 const SHORT_ID_LENGTH: usize = 7;
 

@@ -254,7 +254,7 @@ pub fn format_kept_snapshot_name(epoch: u64) -> String {
 }
 
 /// Beginning of the name under which a former writer keeps its data. It is stored on the disks of nodes.
-pub(crate) const KEPT_PREFIX: &str = "before-failover-";
+pub const KEPT_PREFIX: &str = "before-failover-";
 /// A recovery skips to a multiple of this number, which leaves epochs with 18 digits.
 const EPOCH_BLOCK: u64 = 1 << 22;
 const BLOCK_RADIX: u32 = 36;

@@ -1,33 +1,12 @@
 //! Delay before the next task of a slot, after a task has ended by itself. The delay doubles with each
-//! failure. After a task has run for [`STABLE_TIME`], only the delay of the restart policy applies.
+//! failure. After a task has run for [`STABLE_RUN_TIME`], only the delay of the restart policy applies.
 
 use super::{context::SlotTasks, restart::ended_by_itself};
-use crate::{ids::Timestamp, model::Task};
+use crate::{
+    ids::Timestamp,
+    model::{STABLE_RUN_TIME, Task, calculate_restart_delay},
+};
 use std::time::Duration;
-
-/// Shortest delay, unless the restart policy has a longer one.
-const MIN_DELAY: Duration = Duration::from_secs(1);
-/// Longest delay, unless the restart policy has a longer one.
-const MAX_DELAY: Duration = Duration::from_secs(5 * 60);
-/// Running time after which earlier failures no longer count.
-const STABLE_TIME: Duration = Duration::from_secs(60);
-
-/// Returns the time between the end of a process that ran for `run_time`, and its next start. `policy_delay`
-/// is the delay of the restart policy. `previous_delay` is the delay that preceded the process, if it was
-/// itself a restart after a failure.
-#[must_use]
-pub fn calculate_restart_delay(
-    policy_delay: Duration,
-    run_time: Duration,
-    previous_delay: Option<Duration>,
-) -> Duration {
-    if run_time >= STABLE_TIME {
-        return policy_delay;
-    }
-    let min_delay = policy_delay.max(MIN_DELAY);
-    previous_delay
-        .map_or(min_delay, |delay| delay.saturating_mul(2).clamp(min_delay, MAX_DELAY.max(min_delay)))
-}
 
 /// Returns the time between the end of `ended` and the start of its successor. `policy_delay` is the delay of
 /// the restart policy.
@@ -57,7 +36,7 @@ pub(super) fn find_next_preparation_time(slot: &SlotTasks<'_>, ended: &Task) -> 
 }
 
 fn was_stable(task: &Task) -> bool {
-    find_run_time(task) >= STABLE_TIME
+    find_run_time(task) >= STABLE_RUN_TIME
 }
 
 /// Returns how long an ended task was in the state `Running`.

@@ -11,11 +11,7 @@ use crate::{
     model::{DesiredState, Drain, Mode, ServiceName, Slot, StopReason, Task, TaskState},
     state::State,
 };
-use std::{collections::BTreeSet, time::Duration};
-
-/// Time that the stop of a task takes besides its grace period: other nodes withdraw it, its connections end,
-/// and its agent reports the end.
-pub const STOP_OVERHEAD: Duration = Duration::from_secs(3);
+use std::collections::BTreeSet;
 
 /// Progress of the drain of a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -6,7 +6,6 @@ use super::{
     context::{Context, SlotTasks},
     reconciliation::ReconciliationBuilder,
     replacement::{self, Prospect},
-    restart::MAX_COUNTED_RESTARTS,
     stop_order,
 };
 use crate::ids::TaskId;

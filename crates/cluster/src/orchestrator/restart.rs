@@ -14,13 +14,9 @@ use super::{
 };
 use crate::{
     ids::{NodeId, Timestamp},
-    model::{DesiredState, RestartCondition, RestartPolicy, Task, TaskState},
+    model::{DesiredState, MAX_COUNTED_RESTARTS, RestartCondition, RestartPolicy, Task, TaskState},
 };
 use std::{sync::Arc, time::Duration};
-
-/// Largest number of restarts that are counted. Counting needs the records of all ended tasks, which are kept
-/// for this purpose. A higher `max_attempts` means unlimited.
-pub const MAX_COUNTED_RESTARTS: u32 = 1_000;
 
 /// Result of reconciling a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -17,10 +17,10 @@ use super::simulation::execute;
 use crate::{
     command::Command,
     ids::{Millis, NodeId},
-    model::{NodeState, Service, ServiceName, StandbyOrder, StandbyPhase, StandbyStep, Volume},
-    standby::{
-        LEASE, find_failover_obstacle, find_lasting_user, list_limits, list_uncopied_writes, loses_quorum,
+    model::{
+        NodeState, Service, ServiceName, StandbyOrder, StandbyPhase, StandbyStep, Volume, fencing::LEASE,
     },
+    standby::{find_failover_obstacle, find_lasting_user, list_limits, list_uncopied_writes, loses_quorum},
     state::{Rejection, State},
 };
 use std::collections::BTreeSet;

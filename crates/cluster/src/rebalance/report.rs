@@ -4,11 +4,11 @@
 //! * which tasks have a volume that only their image declares (`VOLUME`). Unless it is a named volume yet,
 //!   its data stays on the node, so a move by restart would lose it.
 
-use crate::{ids::TaskId, model::Task};
+use crate::{
+    ids::TaskId,
+    model::{MAX_MEASURED_TASKS, Task},
+};
 use std::{collections::BTreeMap, sync::Arc};
-
-/// Number of tasks whose memory a node reports.
-pub const MAX_MEASURED_TASKS: usize = 16;
 
 /// A node is short of memory if it uses more than this percentage of its memory.
 const SHORT_PERCENT: u64 = 90;

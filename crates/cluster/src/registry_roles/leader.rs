@@ -22,7 +22,7 @@ use std::{
 use super::lineage::{MAX_EPOCH_STEP, count_contained_writes, fork, has_diverged, is_copy, start_lineage};
 use crate::{
     level::Level,
-    model::{RegistryReplica, RegistryRoles},
+    model::{RegistryReplica, RegistryRoles, ReplicaReport},
     state::State,
 };
 
@@ -66,27 +66,6 @@ impl<'a> RegistryFacts<'a> {
         // Without guards, the state does not show a recovery.
         RegistryFacts { host, roles, may_adopt: may_be_outdated || !has_guards, has_guards }
     }
-}
-
-/// State of a replica, which it reports every second.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ReplicaReport {
-    /// Replica that sends the report.
-    pub replica: RegistryReplica,
-    /// Id in the certificate of the sender.
-    pub identity: String,
-    /// Last roles that have included the sender.
-    pub roles: Option<RegistryRoles>,
-    /// Number of the last write in its store. Later epochs have higher numbers.
-    pub writes: u64,
-    /// True if its store has neither images nor accounts.
-    pub is_empty: bool,
-    /// True until the process has received a decision.
-    pub is_starting: bool,
-    /// True if a change of the primary would interrupt no client.
-    pub is_idle: bool,
-    /// Standbys that a primary proposes as being in sync.
-    pub in_sync: BTreeSet<RegistryReplica>,
 }
 
 /// Reaction to a report.

@@ -7,9 +7,8 @@
 
 use std::time::Duration;
 
-use super::ReplicaReport;
 use crate::{
-    model::{RegistryReplica, RegistryRoles},
+    model::{RegistryReplica, RegistryRoles, ReplicaReport, WRITES_PER_EPOCH, count_writes_before},
     planted_bugs::{self, Bug},
 };
 
@@ -18,16 +17,6 @@ use crate::{
 pub(super) const MAX_EPOCH_STEP: u64 = 1_000;
 /// Largest number of earlier lineages that are remembered. The stores of older ones count as diverged.
 const MAX_ANCESTORS: usize = 32;
-/// Size of the range of write numbers of an epoch.
-const WRITES_PER_EPOCH: u64 = 1 << 32;
-
-/// Returns the number after which the writes of an epoch (the period of one primary) are counted. Each epoch
-/// has its own range of numbers, so the writes of a new primary have higher numbers than any unacknowledged
-/// writes of the former primary.
-#[must_use]
-pub fn count_writes_before(epoch: u64) -> u64 {
-    epoch.saturating_mul(WRITES_PER_EPOCH)
-}
 
 /// Returns whether the present lineage contains every acknowledged write of the sender's store.
 pub(super) fn is_copy(report: &ReplicaReport, roles: &RegistryRoles) -> bool {

@@ -11,14 +11,14 @@ use crate::{
     access::{Rights, check_foreign_volumes},
     command::{Command, Failure, Rollback},
     handlers::{check_command, check_quotas},
-    model::{Author, FailureAction, Progress, Release, ReleaseOrigin, ReleaseOutcome, Service, ServiceName},
+    model::{
+        Author, FailureAction, NO_EARLIER_VERSION, Progress, Release, ReleaseOrigin, ReleaseOutcome, Service,
+        ServiceName,
+    },
     state::{State, dependency::is_one_shot},
 };
 use std::collections::BTreeSet;
 use thiserror::Error;
-
-/// End of the reason of a failure that is not rolled back, because nothing before it has worked.
-pub const NO_EARLIER_VERSION: &str = "there is no earlier version to return to";
 
 /// Reason why a wanted rollback is not possible. Its text follows the reason of the failure.
 #[derive(Debug, PartialEq, Eq, Error)]

@@ -5,12 +5,10 @@ use super::{Remote, previews::MAX_NAME_WITH_PREVIEWS};
 use crate::{
     error::InvalidValue,
     ids::Millis,
-    model::{RUN_STACK, SourceSpec},
+    model::{FORGES, RUN_STACK, SourceSpec},
     versions::VersionRange,
 };
 
-/// Kinds of Git hosting services (*forges*) to which the cluster can report the result of a commit.
-pub const FORGES: [&str; 4] = ["github", "gitlab", "gitea", "bitbucket"];
 /// Longest name, path or pattern, in bytes.
 pub(super) const MAX_TEXT_LENGTH: usize = 255;
 /// Longest name of a branch or tag, in bytes. Git stores it as a path.

@@ -4,12 +4,15 @@
 //! The *loss* of a failover is the time from the copy to the end of the writer's lease. A writer whose agent
 //! has stopped, or that reaches only its clients, confirms writes until then.
 
-use super::{LEASE, Report, Unit};
+use super::Unit;
 use crate::{
     error::Obstacle,
     feasibility::{Candidate, Locations, check_capacity},
     ids::{Millis, NodeId, TaskId, Timestamp},
-    model::{Mode, Node, Service, Slot, StandbyPolicy, TaskState, count_lost_seconds},
+    model::{
+        Mode, Node, Service, Slot, StandbyPolicy, TaskState, count_lost_seconds,
+        fencing::{LEASE, Report},
+    },
     state::State,
 };
 use std::{collections::BTreeMap, sync::Arc, time::Duration};

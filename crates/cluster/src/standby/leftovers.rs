@@ -2,30 +2,18 @@
 //!
 //! A *home* is a node that has the volume itself, and not a copy. The leader tells such a node that its role
 //! has ended, and which ancestors the homes have reported. The node itself then decides whether its copy
-//! goes (`lineage`).
+//! goes (`lineage` in the crate `wharf-standby`).
 //!
 //! A *recovered* state, such as one from a backup, may predate a failover. Each node then `awaits_report`
 //! until its agent has reported its volumes.
 
 use crate::{
     ids::NodeId,
-    model::{CopyRole, Node, NodeState, Volume},
+    model::{CopyRole, Node, NodeState, Volume, fencing::Leftover},
     planted_bugs::{self, Bug},
     state::State,
 };
-use serde::{Deserialize, Serialize};
 use std::sync::Arc;
-
-/// End of a node's role in a unit.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Leftover {
-    /// A user has removed the volumes.
-    Discard,
-    /// Makes an older agent save its copy as a snapshot. To other agents, it means the same as `Keep`.
-    Save,
-    /// The volumes exist, or may exist, so the node keeps its copy.
-    Keep,
-}
 
 /// Returns whether the data that `node` has of a volume may be the volume itself. That is the case if the
 /// state names this node, or knows no other node that has the volume.

@@ -2,12 +2,12 @@
 //! and the list of problems show the same texts.
 
 use super::{
-    LEASE, Unit,
+    Unit,
     failover::{MIN_AUTOMATIC_LOSS, find_failover_obstacle},
 };
 use crate::{
     ids::NodeId,
-    model::{Controller, Node, Volume},
+    model::{Controller, Node, Volume, fencing::LEASE},
     state::State,
 };
 use std::collections::BTreeSet;

@@ -19,7 +19,7 @@
 //! term*, on the leader's monotonic clock.
 
 use super::{
-    FENCE_TIME, LEASE, Report, Unit,
+    Unit,
     arbiter::choose_arbiter_step,
     failover::{LostStores, check_room, find_failover_obstacle, find_max_age, is_loss_allowed},
     grouping::{awaits_other_choice, regroup},
@@ -35,6 +35,7 @@ use crate::{
     model::{
         DelayCause, DesiredState, KnownRound, Node, NodeState, StandbyChange, StandbyDelay, StandbyOrder,
         StandbyPhase, StandbyStep, Volume,
+        fencing::{FENCE_TIME, LEASE, Report},
     },
     planted_bugs::{self, Bug},
     state::{NodeLoad, State},

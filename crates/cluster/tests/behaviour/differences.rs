@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 use wharf_cluster::{
-    diff::{Disclosure, diff_volumes},
+    diff::{Disclosure, diff_volumes, list_settings},
     ids::Millis,
     model::{
         BackupPolicy, FileKind, FileUse, HealthCheck, HealthTest, Hook, Mode, Mount, MountKind, NetworkUse,
         Order, Port, PortMode, ServiceSpec, StandbyPolicy, VolumeSpec,
     },
-    preview::{diff_specs, list_settings},
+    preview::diff_specs,
 };
 
 /// Returns the differences between a service and the same service after `change`, as users see them.

@@ -7,10 +7,8 @@ use crate::world::{
 use wharf_cluster::{
     command::Command,
     ids::Timestamp,
-    image_updates::{
-        Assessment, ImageVariant, Question, RegistryAnswers, Stage, assess, choose_images, is_check_due,
-    },
-    model::{ImageCheckResult, ImageLabels, ImageParts, ImagePolicy, ServiceSpec},
+    image_updates::{Assessment, Question, RegistryAnswers, Stage, assess, choose_images, is_check_due},
+    model::{ImageCheckResult, ImageLabels, ImageParts, ImagePolicy, ImageVariant, ServiceSpec},
     update_policy::find_policy,
     versions::VersionRange,
 };

@@ -3,9 +3,10 @@
 use crate::world::{World, spec::replicated};
 use wharf_cluster::{
     command::Command,
-    image_updates::{find_major_upgrade, find_named_version, select_higher_tags},
+    image_updates::{find_major_upgrade, select_higher_tags},
     level::Level,
     model::StackSpec,
+    named_versions::find_named_version,
     versions::list_specific_tags,
 };
 

@@ -3,9 +3,10 @@
 use std::{collections::BTreeSet, ops::Range, time::Duration};
 
 use wharf_cluster::{
-    model::{RegistryReplica, RegistryRoles},
-    registry_roles::{Decision, LEASE, Primary, RegistryFacts, ReplicaReport, ReplicaReports},
+    model::{RegistryReplica, RegistryRoles, ReplicaReport},
+    registry_roles::{Decision, RegistryFacts, ReplicaReports},
 };
+use wharf_standby::registry::{LEASE, Primary};
 
 fn at(seconds: u64) -> Duration {
     Duration::from_secs(seconds)

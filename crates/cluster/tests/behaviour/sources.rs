@@ -16,13 +16,13 @@ use wharf_cluster::{
     ids::{Millis, Timestamp},
     level::Level,
     model::{
-        Blob, Commit, Condition, Delegate, Deployment, DeploymentState, FailureAction, FileKind, FileSpec,
-        FileUse, Grant, Order, Port, ServiceName, ServiceSpec, Source, SourceSecret, SourceSpec, SourceStack,
-        StackSpec,
+        Blob, Commit, Condition, Delegate, Deployment, DeploymentMessage, DeploymentState, FailureAction,
+        FileKind, FileSpec, FileUse, Grant, Order, Port, ServiceName, ServiceSpec, Source, SourceSecret,
+        SourceSpec, SourceStack, StackSpec,
     },
     sources::{
-        DeploymentMessage, Listing, Remote, adapt_for_preview, check_source, judge_trial,
-        list_changes_by_hand, list_poll_arguments, plan_poll, plan_skip,
+        Listing, Remote, adapt_for_preview, check_source, judge_trial, list_changes_by_hand,
+        list_poll_arguments, plan_poll, plan_skip,
     },
     state::{Outcome, SnapshotItem},
 };

@@ -8,10 +8,14 @@ use std::time::Duration;
 use wharf_cluster::{
     command::Command,
     ids::NodeId,
-    model::{StandbyOrder, StandbyPhase},
-    standby::{Arbitration, FENCE_TIME, Planner, Report},
+    model::{
+        StandbyOrder, StandbyPhase,
+        fencing::{FENCE_TIME, Report},
+    },
+    standby::Planner,
     state::State,
 };
+use wharf_standby::Arbitration;
 
 /// Lets a new leader decide once, after these nodes have reported that they have done their part.
 fn decide(world: &mut World, able: Option<NodeId>, reporting: &[NodeId]) {

@@ -10,12 +10,14 @@ use wharf_cluster::{
     command::Command,
     ids::{NodeId, Timestamp},
     level::Level,
-    model::{Availability, CopyRole, DesiredState, NodeDescription, StandbyPhase, TaskState, VolumeCopy},
-    preview::preview,
-    standby::{
-        Planner, Report, format_kept_snapshot_name, format_standby_snapshot_name, lacks_round, name_round,
+    model::{
+        Availability, CopyRole, DesiredState, NodeDescription, StandbyPhase, TaskState, VolumeCopy,
+        fencing::Report, format_kept_snapshot_name, format_standby_snapshot_name,
     },
+    preview::preview,
+    standby::Planner,
 };
+use wharf_standby::{lacks_round, name_round};
 
 #[test]
 fn the_plan_names_the_services_that_restart_for_a_standby() {

@@ -13,9 +13,12 @@ use wharf_cluster::{
     command::{Command, ImageVolumeReport, TaskReport},
     ids::{Millis, NodeId},
     level::Level,
-    model::{NodeDescription, Run, StackSpec, StandbyPhase, StandbyPolicy, TRUST_LABEL, VolumeSpec},
+    model::{
+        NodeDescription, Run, StackSpec, StandbyPhase, StandbyPolicy, TRUST_LABEL, VolumeSpec,
+        fencing::Report,
+    },
     preview::{Severity, preview},
-    standby::{Planner, Report, list_limits, stays_plain},
+    standby::{Planner, list_limits, stays_plain},
 };
 
 const AGE: Duration = Duration::from_secs(3);

@@ -12,16 +12,18 @@ use wharf_cluster::{
     model::{
         CopyRole, Failover, NodeDescription, StackSpec, Standby, StandbyPhase, StandbyPolicy, StandbyStep,
         VolumeCopy, VolumeSpec,
+        fencing::{FENCE_TIME, LEASE, Leftover, Report},
+        find_former_epoch, format_kept_snapshot_name, format_replaced_snapshot_name,
+        format_standby_snapshot_name,
     },
     preview::{Fate, describe_standby_losses, plan_drain, plan_node_loss, preview},
     standby::{
-        FENCE_TIME, LEASE, Leftover, Member, Observations, Planner, Report, find_abandoned_writes,
-        find_former_epoch, find_round_time, format_kept_snapshot_name, format_replaced_snapshot_name,
-        format_standby_snapshot_name, is_home, is_writer_outdated, judge_leftover, list_safe_ancestors,
-        may_be_last_copy, name_round, stays_plain,
+        Planner, find_abandoned_writes, is_home, judge_leftover, list_safe_ancestors, may_be_last_copy,
+        stays_plain,
     },
     state::RecoveryController,
 };
+use wharf_standby::{Member, Observations, find_round_time, is_writer_outdated, name_round};
 
 pub(crate) const DATA: &str = "shop_data";
 pub(crate) const LOGS: &str = "shop_logs";

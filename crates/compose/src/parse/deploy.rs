@@ -6,10 +6,9 @@
 
 use wharf_cluster::keywords::Keyword;
 use wharf_cluster::model::{
-    Comparison, Constraint, EndpointMode, FailureAction, NodeProperty, Order, Placement, Preference,
-    Reservation, Resources, RestartCondition, Strategy,
+    Comparison, Constraint, EndpointMode, FailureAction, MAX_COUNTED_RESTARTS, NodeProperty, Order,
+    Placement, Preference, Reservation, Resources, RestartCondition, Strategy,
 };
-use wharf_cluster::orchestrator::MAX_COUNTED_RESTARTS;
 
 use super::canary::parse_canary;
 use super::devices;

@@ -130,7 +130,7 @@ fn parse_file(
 /// could not avoid the error.
 fn format_default_name(project: &str, key: &str) -> String {
     let name = format!("{project}_{key}");
-    if is_valid_name(&name) || !project.contains(wharf_cluster::sources::PREVIEW_MARK) {
+    if is_valid_name(&name) || !project.contains(wharf_cluster::model::PREVIEW_MARK) {
         return name;
     }
     // An FNV-1a hash of the whole key keeps keys with the same prefix apart.

@@ -10,8 +10,8 @@ use crate::{
 use std::time::Duration;
 use wharf_cluster::{
     ids::Timestamp,
+    model::format_kept_snapshot_name,
     planted_bugs::{self, Bug},
-    standby::format_kept_snapshot_name,
 };
 
 /// Time for which a standby waits for a round of a new epoch, before it puts its earlier copy aside. Users

@@ -3,7 +3,7 @@
 use super::{Duty, Fact, Plan, Situation, StepBackDuty, WriterDuty, select};
 use crate::step::{Change, DiskStep, Event, Step};
 use anyhow::{Result, bail};
-use wharf_cluster::standby::format_replaced_snapshot_name;
+use wharf_cluster::model::format_replaced_snapshot_name;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum StoreDuty {

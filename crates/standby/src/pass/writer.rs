@@ -3,13 +3,14 @@
 
 use super::{Duty, Fact, Plan, Recovery, Situation, TendDuty, select};
 use crate::{
+    lacks_round,
     record::Record,
     status::RequiredRound,
     step::{Change, DiskStep, Event, Step},
 };
 use anyhow::{Result, bail};
 use std::time::Duration;
-use wharf_cluster::{ids::Timestamp, model::StandbyPhase, standby::lacks_round};
+use wharf_cluster::{ids::Timestamp, model::StandbyPhase};
 
 /// Time from the end of a round to the next one, after a success and after a failure.
 const ROUND_PAUSE: Duration = Duration::from_secs(2);

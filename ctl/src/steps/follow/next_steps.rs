@@ -252,7 +252,7 @@ fn suggest_labels(service: &Service, nodes: &[Node]) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use wharf_cluster::releases::NO_EARLIER_VERSION;
+    use wharf_cluster::model::NO_EARLIER_VERSION;
     use wharf_proto::v1::{Placement, ReleaseService, ServiceSpec, TaskTemplate, TemplateVersion};
 
     fn service(name: &str, running: u32, up_to_date: u32) -> Service {

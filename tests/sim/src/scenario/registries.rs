@@ -11,9 +11,10 @@ use crate::{
 };
 use std::{collections::BTreeSet, time::Duration};
 use wharf_cluster::{
-    model::{RegistryReplica, RegistryRoles},
-    registry_roles::{Decision, Primary, RegistryFacts, ReplicaReport, ReplicaReports, count_writes_before},
+    model::{RegistryReplica, RegistryRoles, ReplicaReport, count_writes_before},
+    registry_roles::{Decision, RegistryFacts, ReplicaReports},
 };
+use wharf_standby::registry::Primary;
 
 /// Addresses of the machines. The first one is the name of the registry.
 const ADDRESSES: [&str; 3] = ["a", "b", "c"];

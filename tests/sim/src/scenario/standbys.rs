@@ -18,10 +18,14 @@ use wharf_cluster::{
     event::Event,
     ids::{Millis, NodeId, Timestamp},
     level::Level,
-    model::{Failover, NodeDescription, NodeState, StandbyOrder, StandbyPhase, StandbyPolicy, VolumeSpec},
-    standby::{Arbitration, Member, Observations, Planner, Report, grants_lease},
+    model::{
+        Failover, NodeDescription, NodeState, StandbyOrder, StandbyPhase, StandbyPolicy, VolumeSpec,
+        fencing::{Report, grants_lease},
+    },
+    standby::Planner,
     state::State,
 };
+use wharf_standby::{Arbitration, Member, Observations};
 
 const VOLUME: &str = "shop_data";
 const NODES: usize = 3;

@@ -32,7 +32,7 @@ pub const EXCEPTIONS: &[Exception] = &[
     allow("crates/build/src/exec/git.rs", "message", "output of git"),
     allow("crates/client/src/rollout.rs", "message", "only avoids printing the same reason twice"),
     allow("crates/cluster/src/backup/restic_errors.rs", "cause", "output of restic"),
-    allow("crates/cluster/src/image_updates/named_versions.rs", "title", "label of an image"),
+    allow("crates/cluster/src/named_versions.rs", "title", "label of an image"),
     allow("crates/adopt/src/stack.rs", "error", "Docker's reason for a failed start"),
     allow("crates/compose/src/hidden_values.rs", "hint", "only looks for the user's values, to hide them"),
     allow("crates/compose/src/hidden_values.rs", "message", "only looks for the user's values, to hide them"),

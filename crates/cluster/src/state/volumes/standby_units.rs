@@ -65,6 +65,41 @@ pub(crate) fn check_lease_support(volume: &Volume, node: &Node) -> Result<(), Ob
 }
 
 impl Unit<'_> {
+    /// Returns the arbiter that the writer is to ask.
+    #[must_use]
+    pub fn find_active_arbiter(&self) -> Option<NodeId> {
+        self.record.arbiter.filter(|arbiter| !arbiter.is_dismissed).map(|arbiter| arbiter.node)
+    }
+
+    /// Checks that the arbiter, if there is one, can learn of a takeover.
+    pub(crate) fn check_arbiter(&self, state: &State) -> Result<(), Obstacle> {
+        match self.find_arbiter(state).and_then(|id| state.node(id)) {
+            Some(node)
+                if node.status.state == NodeState::Down && self.find_absent_writer(state).is_some() =>
+            {
+                let (arbiter, writer) = (&node.name, state.node_name(self.record.order.writer));
+                Err(Obstacle(format!(
+                    "{arbiter} is down, and may still renew the lease of {writer} (start it; if {writer} is \
+                     switched off for good: wharf node rm {writer})"
+                )))
+            }
+            Some(node) if node.status.state == NodeState::Down => Err(Obstacle(format!(
+                "{0} is down, and may still renew the lease of {1} (start it; if one of the two is off for \
+                 good: wharf node rm {0})",
+                node.name,
+                state.node_name(self.record.order.writer)
+            ))),
+            None if self.record.arbiter.is_some() && self.find_absent_writer(state).is_some() => {
+                let writer = state.node_name(self.record.order.writer);
+                Err(Obstacle(format!(
+                    "a node that was removed may still renew the lease of {writer} (start it; if {writer} is \
+                     switched off for good: wharf node rm {writer})"
+                )))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Returns the arbiter for which a takeover waits.
     #[must_use]
     pub fn find_arbiter(&self, state: &State) -> Option<NodeId> {

@@ -19,9 +19,9 @@ use wharf_cluster::{
     ids::NodeId,
     model::{
         BackupPolicy, CopyRole, CsiSpec, DirectorySpec, NodeDescription, PluginScope, Schedule, StandbyStep,
-        VolumeCopy, VolumeSpec,
+        VolumeCopy, VolumeSpec, fencing::Report, format_standby_snapshot_name,
     },
-    standby::{Planner, Report, format_standby_snapshot_name},
+    standby::Planner,
 };
 
 pub(super) const VOLUME: &str = standbys::DATA;

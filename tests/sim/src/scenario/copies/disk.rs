@@ -5,10 +5,9 @@ use anyhow::{Context, Result, ensure};
 use std::{collections::BTreeMap, sync::Arc};
 use wharf_cluster::{
     ids::Timestamp,
-    model::{CopyRole, VolumeCopy},
-    standby::{add_ancestors, find_former_epoch},
+    model::{CopyRole, VolumeCopy, find_former_epoch},
 };
-use wharf_standby::{DiskStep, Fate, Record, Source, Tending};
+use wharf_standby::{DiskStep, Fate, Record, Source, Tending, add_ancestors};
 
 /// In one of this many ticks, the disk has no room for a copy of a former writer's data.
 const FULL_TICKS: u64 = 4;

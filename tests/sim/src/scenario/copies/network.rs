@@ -11,10 +11,11 @@ use anyhow::{Context, Result, ensure};
 use std::mem;
 use wharf_cluster::{
     ids::{NodeId, Timestamp},
-    standby::{self, Planner, grants_lease, is_home, judge_leftover, list_safe_ancestors, name_round},
+    model::fencing::grants_lease,
+    standby::{self, Planner, is_home, judge_leftover, list_safe_ancestors},
     state::State,
 };
-use wharf_standby::{Arrival, Fact, Order, RoundBase, Step, Writer};
+use wharf_standby::{Arrival, Fact, Order, RoundBase, Step, Writer, name_round};
 
 /// Returns the leader's order for `node`.
 fn create_order(state: &State, planner: &mut Planner, unit: &standby::Unit<'_>, node: NodeId) -> Order {

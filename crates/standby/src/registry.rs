@@ -1,4 +1,5 @@
-//! The decisions of the primary of a replicated image registry. The parent module has the guarantees.
+//! The decisions of the primary of a replicated image registry. The leader's module `registry_roles` has the
+//! guarantees.
 //!
 //! The *possible successors* are the standbys that the leader has recorded as in sync, and those that the
 //! primary has proposed as such, because the leader may record a proposal at any moment. The primary
@@ -13,9 +14,13 @@ use std::{
     time::Duration,
 };
 
-use super::{LEASE, TAKEOVER_DELAY};
-use crate::model::{RegistryReplica, RegistryRoles};
+use wharf_cluster::model::{RegistryReplica, RegistryRoles};
 
+/// Time for which the primary may serve after the leader or the standbys have confirmed its role.
+pub const LEASE: Duration = Duration::from_secs(4);
+/// Time for which a new primary waits before it serves. It exceeds `LEASE`, because clocks run at different
+/// rates.
+pub const TAKEOVER_DELAY: Duration = Duration::from_millis(4500);
 /// Time without a heartbeat after which writes stop waiting for a standby.
 const SILENCE: Duration = Duration::from_secs(10);
 

@@ -1,7 +1,6 @@
 //! The two parts of a deployment's message.
 
-use super::legacy_messages::split_message;
-use crate::model::Deployment;
+use super::{Deployment, legacy_messages::split_message};
 use std::fmt;
 
 /// Message of a deployment. Its parts have different readers. `Display` gives both, for those who may read

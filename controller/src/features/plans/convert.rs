@@ -1,11 +1,9 @@
-//! Converts the preview of a change to the plan that clients get.
+//! Converts the intent of a change from its message, and its preview to the plan that clients get.
 
-use crate::v1::{
-    PlanStackResponse, PlannedChange, PlannedFailure, PlannedNote, PlannedObject, PlannedPlacement,
-};
 use std::collections::{BTreeMap, BTreeSet};
 use wharf_cluster::{
     diff::{Difference, DifferenceKind},
+    intent::{Intent, KeptImage},
     model::{Mode, ServiceName, Slot, StackSpec},
     preview::{
         Action, Change, ObjectChange, PlannedTask, Preview, describe_compose_differences,
@@ -13,11 +11,15 @@ use wharf_cluster::{
     },
     state::State,
 };
+use wharf_proto::remarks::NoteKind;
+use wharf_proto::v1::{
+    PlanIntent, PlanStackResponse, PlannedChange, PlannedFailure, PlannedNote, PlannedObject,
+    PlannedPlacement,
+};
 
 /// Returns the plan for the preview of `spec`. Its differences have all values, and no texts yet: see
 /// [`PlanStackResponse::disclose`].
-#[must_use]
-pub fn convert_preview(state: &State, spec: &StackSpec, preview: &Preview) -> PlanStackResponse {
+pub(super) fn convert_preview(state: &State, spec: &StackSpec, preview: &Preview) -> PlanStackResponse {
     let mut placed_counts: BTreeMap<&ServiceName, u32> = BTreeMap::new();
     for task in &preview.placements {
         *placed_counts.entry(&task.service).or_insert(0) += 1;
@@ -133,4 +135,21 @@ fn count_desired_tasks(spec: &StackSpec, name: &ServiceName) -> Option<u32> {
         Mode::ReplicatedJob { completions, concurrent } => Some(completions.min(concurrent)),
         Mode::Global | Mode::GlobalJob => None,
     }
+}
+
+/// Returns the intent that a client has sent.
+pub(super) fn convert_intent(intent: &PlanIntent) -> Intent {
+    Intent {
+        outside_services: intent.outside_services.iter().cloned().collect(),
+        has_built: intent.has_built,
+        takes_rolled_back_builds: intent.takes_rolled_back_builds,
+        takes_new_data_images: intent.takes_new_data_images,
+        commit: intent.commit.clone(),
+    }
+}
+
+/// Returns the note about an image that a service keeps.
+pub(super) fn describe_kept_image(kept: &KeptImage) -> PlannedNote {
+    // Whoever has pushed or committed the other image believes that it runs.
+    PlannedNote::warning(NoteKind::Image, &kept.service, kept.describe())
 }

@@ -1,4 +1,4 @@
-//! The rules by which a node decides whether its copy may go. Agents call these pure functions.
+//! The rules by which a node decides whether its copy may go.
 //!
 //! A *round* is a snapshot that a writer sends to its standby. Its name has the time at which it was made.
 //! The *ancestors* of a volume's data are rounds from which that data has developed. They are stored with the
@@ -7,23 +7,16 @@
 //! A standby's copy goes only for a round that builds on it, or if it is an ancestor of the volume's present
 //! data. In all other cases it becomes a *former* copy, which stays until a user removes it.
 
-use crate::{
+use wharf_cluster::{
     ids::Timestamp,
-    model::{Failover, KEPT_PREFIX, Volume, format_epoch, parse_epoch},
+    model::fencing::MAX_ANCESTORS,
     planted_bugs::{self, Bug},
-    state::{KnownCopy, State},
 };
 
-/// Largest number of recorded ancestors. A copy that is older than these stays until a user removes it.
-pub const MAX_ANCESTORS: usize = 16;
 /// Beginning of the names that have a time. Older agents have chosen random names.
 const TIME_MARK: &str = "0000";
 /// Number of the hexadecimal digits of that time.
 const TIME_DIGITS: usize = 12;
-/// Beginning of the name under which a standby keeps a former copy. It is stored on the disks of nodes.
-const STANDBY_PREFIX: &str = "standby-";
-/// Beginning of the name under which a promoted standby keeps other data of a volume. It is stored, too.
-const REPLACED_PREFIX: &str = "before-promotion-";
 
 /// Returns the time at which a round was made, if its name has one.
 #[must_use]
@@ -67,52 +60,4 @@ pub fn add_ancestors(ancestors: &mut Vec<String>, rounds: &[String]) {
         }
     }
     ancestors.drain(..ancestors.len().saturating_sub(MAX_ANCESTORS));
-}
-
-/// Returns the name of the snapshot in which a standby keeps a round that it has got in an epoch.
-#[must_use]
-pub fn format_standby_snapshot_name(epoch: u64, round: &str) -> String {
-    let end = round.get(round.len().saturating_sub(6)..).unwrap_or_default();
-    format!("{STANDBY_PREFIX}{}-{end}", format_epoch(epoch))
-}
-
-/// Returns the name of the snapshot in which a node keeps the plain data that it had under a volume's name
-/// when it became the writer of `epoch`. It must differ from the name for what the node writes in that epoch.
-#[must_use]
-pub fn format_replaced_snapshot_name(epoch: u64) -> String {
-    format!("{REPLACED_PREFIX}{}", format_epoch(epoch))
-}
-
-/// Returns the epoch of a snapshot that a former writer or standby has kept, or `None` for other snapshots.
-/// It is 0 for data of unknown origin.
-#[must_use]
-pub fn find_former_epoch(snapshot: &str) -> Option<u64> {
-    if let Some(rest) = snapshot.strip_prefix(REPLACED_PREFIX) {
-        return parse_epoch(rest).and(Some(0));
-    }
-    if let Some(rest) = snapshot.strip_prefix(STANDBY_PREFIX) {
-        return parse_epoch(rest.split_once('-')?.0);
-    }
-    parse_epoch(snapshot.strip_prefix(KEPT_PREFIX)?)
-}
-
-/// Returns the former copy with the writes since a failover, if the volume has gone back to the previous
-/// writer without them. A copy that another failover has left is not meant.
-#[must_use]
-pub fn find_abandoned_writes<'a>(
-    state: &'a State,
-    volume: &'a Volume,
-    failover: &Failover,
-) -> Option<KnownCopy<'a>> {
-    state.node_named(&failover.from).filter(|node| volume.data.is_on(node.id))?;
-    let to = state.node_named(&failover.to)?.id;
-    let before = find_former_epoch(&failover.snapshot)?;
-    let failovers = &volume.standby_history.failovers;
-    let later = state.list_copies(volume).into_iter().filter(|copy| {
-        copy.node.id == to
-            && copy.snapshot.starts_with(KEPT_PREFIX)
-            && find_former_epoch(copy.snapshot).is_some_and(|epoch| epoch > before)
-            && failovers.iter().all(|other| other.snapshot != copy.snapshot)
-    });
-    later.min_by_key(|copy| find_former_epoch(copy.snapshot))
 }
