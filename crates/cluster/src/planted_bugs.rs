@@ -135,6 +135,30 @@ pub enum Bug {
     StartedBeforeReturn,
     /// The clients of a quiet point are never admitted.
     ClientsHeldForEver,
+    /// A dependency never meets its condition.
+    DependencyAwaitedInVain,
+    /// A dependency that exists counts as missing.
+    ServiceAwaitedInVain,
+    /// Tasks wait for a rollback that nobody has begun.
+    ReplacementAwaitedInVain,
+    /// Tasks wait for a service to wake that is awake.
+    SleeperAwaitedInVain,
+    /// Tasks wait for a neighbour that has a node.
+    NeighbourAwaitedInVain,
+    /// Tasks wait for steps of `pre_start` that are not needed.
+    PreStartAwaitedInVain,
+    /// A task waits for the end of a task that has ended.
+    TaskAwaitedInVain,
+    /// A prepared task waits for a restore point that nobody takes.
+    PointAwaitedInVain,
+    /// Tasks wait for a report about a host path that no node looks at.
+    PathAwaitedInVain,
+    /// Tasks wait for resources although they fit.
+    RoomAwaitedInVain,
+    /// Tasks wait for the return of a node that is there.
+    PortNodeAwaitedInVain,
+    /// Every service seems to swap its data with another one.
+    CycleInvented,
     /// A volume that has a backup is never due again.
     BackupMadeOnce,
     /// The errors of a canary are not counted.

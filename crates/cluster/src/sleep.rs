@@ -1,9 +1,8 @@
 //! Dependencies between services that scale to zero.
 //!
-//! A service with `min: 0` *sleeps* without any task while it is idle. An active service *needs* all services
-//! that it reaches through `depends_on`, a required `near` affinity, or `exec_in`. A needed service is woken
-//! and kept awake, and the new tasks that need it wait until it is healthy. [`crate::scaling`] proposes the
-//! wake-ups, and the scheduler holds back the waiting tasks.
+//! A service with `min: 0` *sleeps* without any task while it is idle. If an active service needs it
+//! (`state/needs.rs`), it is woken and kept awake, and the new tasks that need it wait until it is healthy.
+//! [`crate::scaling`] proposes the wake-ups, and the scheduler holds back the waiting tasks.
 //!
 //! `reserved_capacity` keeps capacity on the node on which a sleeping service would wake.
 
@@ -14,65 +13,14 @@ pub(crate) use reserved_capacity::{ReservedCapacity, has_usable_node, list_reser
 use crate::{
     command::Command,
     ids::{ServiceId, Timestamp},
-    model::{Activity, DesiredState, Distance, NodeState, Service, ServiceName, Task, TaskState},
+    model::{Activity, NodeState, Service, Task, TaskState},
     planted_bugs::{self, Bug},
-    state::State,
+    state::{
+        State,
+        needs::{Link, follow_links, has_failed_task, list_links, list_needed_sleepers},
+    },
 };
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-
-/// Way in which a service needs another service.
-#[derive(Clone, Copy)]
-enum Link {
-    /// The service lists the other service in `depends_on`.
-    Dependency,
-    /// A required `near` affinity.
-    Neighbour,
-    /// `exec_in`: the service runs its command in a container of the other service.
-    Command,
-}
-
-/// Returns the services that a service needs directly.
-fn list_links<'a>(state: &'a State, service: &'a Service) -> impl Iterator<Item = (Link, &'a Service)> {
-    let spec = &service.spec;
-    let stack = &service.name.stack;
-    let dependencies =
-        spec.depends_on.keys().map(move |name| (Link::Dependency, ServiceName::new(stack, name)));
-    let rules = spec.template.placement.affinities.iter().filter(|rule| rule.requires(Distance::Near));
-    // An affinity may name a service of another stack. A non-admin user may have no permissions there and
-    // must not wake it, so such a link only counts in a spec of an admin.
-    let neighbours = rules
-        .map(move |rule| rule.resolve(&service.name))
-        .filter(move |name| name.stack == *stack || spec.author.is_admin());
-    let target = spec
-        .template
-        .container
-        .exec_in
-        .iter()
-        .map(move |name| (Link::Command, ServiceName::new(stack, name)));
-    let names = dependencies.chain(neighbours.map(|name| (Link::Neighbour, name))).chain(target);
-    names.filter_map(move |(link, name)| Some((link, &**state.service_named(&name)?)))
-}
-
-/// Visits the services that `first` needs through any chain of links, the nearest first. Services in
-/// `visited` are skipped, and their links are not followed.
-///
-/// `visit` gets the needed service, the last link of the chain, and the service that has this link.
-fn follow_links<'a>(
-    state: &'a State,
-    first: &'a Service,
-    visited: &mut BTreeSet<ServiceId>,
-    mut visit: impl FnMut(&'a Service, Link, &'a Service),
-) {
-    let mut unexamined = VecDeque::from([first]);
-    while let Some(owner) = unexamined.pop_front() {
-        for (link, needed) in list_links(state, owner) {
-            if needed.id != first.id && visited.insert(needed.id) {
-                visit(needed, link, owner);
-                unexamined.push_back(needed);
-            }
-        }
-    }
-}
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Returns whether a service runs or is about to. A service that has completed or sleeps needs nothing.
 fn is_active(state: &State, service: &Service) -> bool {
@@ -120,55 +68,6 @@ pub(crate) fn has_users(state: &State, service: &Service) -> bool {
     let mut owners = state.list_affinity_owners(service).filter_map(|id| state.service(id));
     state.dependents_of(&service.name).next().is_some()
         || owners.any(|owner| list_links(state, owner).any(|(_, needed)| needed.id == service.id))
-}
-
-/// Returns the services that can sleep and that `service` needs through any chain, the nearest first.
-pub(crate) fn list_needed_sleepers<'a>(state: &'a State, service: &'a Service) -> Vec<&'a Service> {
-    let mut sleepers = Vec::new();
-    follow_links(state, service, &mut BTreeSet::new(), |needed, _, _| {
-        if needed.spec.can_sleep() && !state.is_stopped(needed) {
-            sleepers.push(needed);
-        }
-    });
-    sleepers
-}
-
-/// Returns why the new tasks of a service wait for a needed service that sleeps or wakes. Without sleep, they
-/// would have found that service healthy. So they wait until it is, whatever their `depends_on` conditions
-/// say.
-pub(crate) fn find_wait(state: &State, service: &Service) -> Option<String> {
-    // A task that replaces another task does not wait for a waking service, because it would not wait without
-    // sleep either. Tasks of jobs always count as first tasks.
-    let places_first_tasks = || {
-        service.spec.mode.is_job()
-            || !state
-                .tasks_of(service.id)
-                .any(|task| task.node.is_some() && task.desired != DesiredState::Remove)
-    };
-    let is_awaited = |other: &&Service| match state.activity(other) {
-        Activity::Asleep => true,
-        Activity::Waking => {
-            // A service that was never scaled has not slept. It starts for the first time, so the conditions
-            // of `depends_on` decide.
-            let has_slept = !other.scaling.changes.is_empty();
-            has_slept && !has_failed_task(state, other) && places_first_tasks()
-        }
-        Activity::Stopped | Activity::Running => false,
-    };
-    let other = list_needed_sleepers(state, service).into_iter().find(is_awaited)?;
-    Some(if other.name.stack == service.name.stack {
-        format!("waiting for {} to be healthy", other.name.service)
-    } else {
-        format!("waiting for {} to be healthy", other.name)
-    })
-}
-
-/// Returns whether a task has ended by itself since the service woke.
-fn has_failed_task(state: &State, service: &Service) -> bool {
-    let has_ended = |task: &Task| {
-        matches!(task.status.state, TaskState::Failed | TaskState::Rejected | TaskState::Complete)
-    };
-    state.tasks_of(service.id).any(|task| task.desired != DesiredState::Remove && has_ended(task))
 }
 
 /// Returns whether a service must stay awake, because its tasks have not proven to work. Sleep removes the

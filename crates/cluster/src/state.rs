@@ -18,7 +18,8 @@
 //! * `own_files`: tasks that continue with the root filesystem of an earlier task
 //! * `default_restart`: services without a restart policy that run once
 //! * `stops`: services that must have no tasks for now
-//! * [`dependency`]: unmet conditions of `depends_on`
+//! * `waits`: what a task or a service waits for; [`dependency`]: unmet conditions of `depends_on`; `needs`:
+//!   services that another one needs
 
 pub(crate) mod access;
 mod activity;
@@ -48,6 +49,7 @@ mod invariants;
 pub(crate) mod legacy;
 mod legacy_paths;
 mod load;
+pub(crate) mod needs;
 pub(crate) mod networks;
 mod node_trust;
 mod nodes;
@@ -88,6 +90,7 @@ mod stops;
 pub(crate) mod tasks;
 mod time_reset;
 pub(crate) mod volumes;
+mod waits;
 
 pub use audit::MAX_AUDIT_BYTES;
 pub use certificates::KnownIdentity;
@@ -118,6 +121,7 @@ pub use snapshot::SnapshotItem;
 pub use volumes::deleted::KeepObstacle;
 pub use volumes::events::describe_pause;
 pub use volumes::{copies::KnownCopy, users::VolumeUsers};
+pub use waits::{Unmet, Wait};
 
 use crate::{
     command::{Command, Envelope},

@@ -531,15 +531,13 @@ fn omit_request(service: &mut v1::Service) {
 
 /// Returns the dependency for which a service waits before its tasks start or its update continues.
 fn find_unmet_dependency(state: &State, service: &model::Service) -> Option<String> {
-    // Once a task of the current template has a node, the service has passed its dependencies.
-    let mut tasks = state.tasks_of(service.id);
-    let is_current = |version| service.has_equivalent_templates(version, service.template_version);
-    let has_started = tasks
-        .any(|task| task.node.is_some() && is_current(task.template_version) && !state.precedes_stop(task));
     let is_between_runs = service.spec.has_runs() && service.running_execution().is_none();
     let needs_no_tasks = service.removing || state.is_stopped(service) || service.spec.is_asleep();
-    let needs_no_start = has_started || is_between_runs || needs_no_tasks;
-    if needs_no_start { None } else { dependency::find_unmet(state, service) }
+    if is_between_runs || needs_no_tasks {
+        return None;
+    }
+    let wait = dependency::find_unmet_for_first_tasks(state, service, service.template_version)?;
+    Some(wait.describe(state, service))
 }
 
 fn convert_rollout(state: &State, service: &model::Service, rollout: &model::Rollout) -> v1::Rollout {

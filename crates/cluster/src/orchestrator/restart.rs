@@ -195,7 +195,7 @@ pub(super) fn run_waiting_tasks(
         // Only one task of a slot is let run. A task without a node may never get one, so it leaves the turn
         // to a task of its slot that has a node.
         let leaves_turn = task.node.is_none() && slot.wanted().any(|other| other.node.is_some());
-        if !leaves_turn && context.state.find_blocking_task((&**task).into()).is_none() {
+        if !leaves_turn && context.state.find_task_wait(task).is_none() {
             changes.set_desired(task, DesiredState::Running);
         }
     }

@@ -11,8 +11,10 @@ use crate::{
     model::{ContainerSpec, Mode, MountKind, Order, Service, Slot, StackSpec, Task},
     routing,
     scheduler::explain_shared_nodes,
-    sleep::list_needed_sleepers,
-    state::{State, eligibility::lacks_matching_node, services::canaries::list_versions_to_compare},
+    state::{
+        State, eligibility::lacks_matching_node, needs::list_needed_sleepers,
+        services::canaries::list_versions_to_compare,
+    },
     update_policy::list_preceding_jobs,
 };
 use std::{collections::BTreeSet, sync::Arc};

@@ -99,7 +99,7 @@ pub(super) fn renew_claims(view: &mut ClusterView<'_>, groups: &[Group<'_>]) {
     for group in groups {
         let claimed = list_claimed(group, view);
         // A group that waits for another service claims no capacity, because that service may need it.
-        if !claimed.is_empty() && group.find_wait().is_none() {
+        if !claimed.is_empty() && group.state.find_service_wait(group.service, group.version).is_none() {
             for (task, position) in claimed {
                 claim(group, view, position, task);
             }

@@ -27,8 +27,8 @@ use crate::{
     ids::{NodeId, ServiceId},
     model::{Availability, Distance, Mode, Service, Slot, Task, TaskState, TaskTemplate},
     orchestrator::count_stoppable_tasks,
-    sleep,
-    state::{State, dependency},
+    planted_bugs::{self, Bug},
+    state::{State, Wait},
 };
 use std::{cell::OnceCell, sync::Arc};
 use wharf_units::text::escape_value;
@@ -101,17 +101,17 @@ impl<'a> Group<'a> {
 
     /// Places the tasks, as the module comment describes, and adds the results to `decisions`.
     pub(super) fn place_tasks(&self, view: &mut ClusterView<'_>, decisions: &mut Decisions) -> GroupResult {
-        if let Some(reason) = self.find_wait().or_else(|| new_paths::find_wait(self, view)) {
-            let waiting: Vec<&Task> = self.tasks().collect();
-            let unplaced = self.describe_unplaced(&waiting, &reason);
-            decisions.unplaced.push(UnplacedGroup { is_wait: true, ..unplaced });
+        let wait = self.state.find_service_wait(self.service, self.version);
+        let wait = wait.or_else(|| new_paths::find_unreported(self, view).map(Wait::PathReport));
+        if let Some(wait) = wait.or_else(|| self.invent_wait()) {
+            decisions.unplaced.push(self.describe_wait(&Vec::from_iter(self.tasks()), wait));
             return GroupResult::Waiting;
         }
         if let Some(hold) = port_node::find_hold(self, view) {
             let held: Vec<&Task> = self.tasks().collect();
             let unplaced = match hold {
                 Hold::PreviousTasks => self.free_capacity(view, &held, decisions),
-                Hold::Node(reason) => self.describe_unplaced(&held, &reason),
+                Hold::Node(node, tied) => self.describe_wait(&held, Wait::PortNode(node, &tied)),
             };
             decisions.unplaced.push(unplaced);
             return GroupResult::Unplaced;
@@ -381,7 +381,6 @@ impl<'a> Group<'a> {
         decisions: &mut Decisions,
     ) -> UnplacedGroup {
         let awaits_point = self.state.awaits_point(self.service);
-        let describe = |reason: &str| self.describe_unplaced(unplaced_tasks, reason);
         let mut blocked: Vec<&Task> = Vec::new();
         let mut stoppable = None;
         for task in unplaced_tasks {
@@ -397,19 +396,17 @@ impl<'a> Group<'a> {
                 None => blocked.push(task),
             }
         }
-        if blocked.is_empty() && awaits_point {
-            return UnplacedGroup { is_wait: true, ..describe("waiting for the restore point") };
-        }
         if blocked.is_empty() {
-            return describe("waits until the previous task has ended and released its resources");
+            let wait = if awaits_point { Wait::Point } else { Wait::Room { is_preempted: false } };
+            return self.describe_wait(unplaced_tasks, wait);
         }
         preemption::preempt_for_group(self, view, &mut blocked, decisions);
         if blocked.is_empty() {
-            return describe("waits until other tasks have stopped to make room for it");
+            return self.describe_wait(unplaced_tasks, Wait::Room { is_preempted: true });
         }
         let reason = self.find_reason(view, &blocked);
         let reason = sleepers::add_to_reason(self, view, blocked[0], reason);
-        describe(&preemption::add_to_reason(self, &blocked, reason))
+        self.describe_unplaced(unplaced_tasks, &preemption::add_to_reason(self, &blocked, reason))
     }
 
     /// Returns whether the service's budget lets `previous` stop now. `stoppable` is the rest of the budget.
@@ -492,35 +489,19 @@ impl<'a> Group<'a> {
         }
     }
 
-    /// Returns why the tasks wait for another service: a condition of `depends_on`, a service that has to
-    /// wake from zero tasks, or a service that they must be near. They also wait for `pre_start`.
-    pub(super) fn find_wait(&self) -> Option<String> {
-        dependency::find_wait_of_run(self.state, self.service, self.version)
-            .or_else(|| self.find_unmet_dependency())
-            .or_else(|| sleep::find_wait(self.state, self.service))
-            .or_else(|| neighbours::find_wait(self))
-            .or_else(|| {
-                let first = self.state.find_pre_start_task(self.service, self.version)?;
-                Some(format!("waiting for {} to run pre_start", self.state.task_name(first)))
-            })
+    /// Describes tasks that have no node because of a wait.
+    fn describe_wait(&self, tasks: &[&Task], wait: Wait<'_>) -> UnplacedGroup {
+        let lacks_node = matches!(wait, Wait::Room { .. } | Wait::PortNode(..));
+        let unplaced = self.describe_unplaced(tasks, &wait.describe(self.state, self.service));
+        UnplacedGroup { is_wait: !lacks_node, ..unplaced }
     }
 
-    /// Returns the condition of `depends_on` that the tasks wait for. Only the first tasks of a template
-    /// wait, and the first ones after a stop.
-    fn find_unmet_dependency(&self) -> Option<String> {
-        if self.service.spec.depends_on.is_empty() {
-            return None;
+    /// Returns the wait of a deliberate bug, which only tests activate.
+    fn invent_wait(&self) -> Option<Wait<'a>> {
+        if planted_bugs::is_active(Bug::PortNodeAwaitedInVain) {
+            return Some(Wait::PortNode(self.state.nodes().next()?, self.service));
         }
-        let mut others = self.state.tasks_of(self.service.id);
-        let is_equivalent = |version| self.service.has_equivalent_templates(version, self.version);
-        let has_started = others.any(|task| {
-            task.node.is_some() && is_equivalent(task.template_version) && !self.state.precedes_stop(task)
-        });
-        if has_started {
-            None
-        } else {
-            dependency::find_unmet_for_version(self.state, self.service, self.version)
-        }
+        planted_bugs::is_active(Bug::RoomAwaitedInVain).then_some(Wait::Room { is_preempted: false })
     }
 
     /// Returns the group's task with the lowest id, as a candidate for a node.

@@ -5,7 +5,12 @@
 //! others wait for that.
 
 use super::{cluster_view::ClusterView, group::Group};
-use crate::{level::Level, model::expand::has_placeholder, state::host_paths::PathKind};
+use crate::{
+    level::Level,
+    model::expand::has_placeholder,
+    planted_bugs::{self, Bug},
+    state::host_paths::PathKind,
+};
 use std::{collections::BTreeSet, sync::Arc};
 
 /// Stacks and paths that have got their first task in this call of the scheduler.
@@ -18,21 +23,19 @@ fn follows_paths(group: &Group<'_>) -> bool {
         && !group.service.spec.mode.is_global()
 }
 
-/// Returns why the tasks of a group wait for the report about one of their paths.
-pub(super) fn find_wait(group: &Group<'_>, view: &ClusterView<'_>) -> Option<String> {
+/// Returns a path of the group whose report its tasks have to wait for.
+pub(super) fn find_unreported<'a>(group: &Group<'a>, view: &ClusterView<'_>) -> Option<&'a str> {
     if !follows_paths(group) {
         return None;
     }
     let (stack, container) = (&group.service.name.stack, &group.template.container);
     let is_awaited = |source: &&str| match view.find_path_kind(stack, source) {
+        _ if planted_bugs::is_active(Bug::PathAwaitedInVain) => true,
         None => view.new_paths.contains(&(stack.clone(), (*source).to_owned())),
         Some(kind) => kind == PathKind::Awaited,
     };
     let sources = container.data_directories().chain(container.list_read_directories());
-    let source = sources.filter(|source| !has_placeholder(source)).find(is_awaited)?;
-    Some(format!(
-        "waiting for the node of another task to tell whether {source} is a directory on its own disk"
-    ))
+    sources.filter(|source| !has_placeholder(source)).find(is_awaited)
 }
 
 /// Records that a task of the group was placed. Returns true if it is the first one with one of its paths.

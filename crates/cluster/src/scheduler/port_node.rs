@@ -208,15 +208,15 @@ fn list_followers<'a>(
 }
 
 /// Reason why the tasks of a group get no node now, although one could run them.
-pub(super) enum Hold {
+pub(super) enum Hold<'a> {
     /// The previous tasks have the ports on the best node, and have to stop first.
     PreviousTasks,
-    /// The node of the ports is away, and another publisher has to wait for it. The text is for users.
-    Node(String),
+    /// The node of the ports is away, and this other publisher has to wait for it.
+    Node(&'a Node, Arc<Service>),
 }
 
 /// Returns why the tasks of a group should not go to the best node that can run them now.
-pub(super) fn find_hold(group: &Group<'_>, view: &ClusterView<'_>) -> Option<Hold> {
+pub(super) fn find_hold<'a>(group: &Group<'a>, view: &ClusterView<'_>) -> Option<Hold<'a>> {
     if !group.state.is_local_publisher(group.service) {
         return None;
     }
@@ -233,7 +233,7 @@ pub(super) fn find_hold(group: &Group<'_>, view: &ClusterView<'_>) -> Option<Hol
     if group.tasks().all(has_better_node) {
         return Some(Hold::PreviousTasks);
     }
-    find_awaited_node(group.state, view, &companions).map(Hold::Node)
+    find_awaited_node(group.state, view, &companions)
 }
 
 /// Returns the position of the node of `previous`, if `previous` may stop, and its successor `task` would
@@ -250,7 +250,11 @@ fn find_place_of(group: &Group<'_>, view: &ClusterView<'_>, previous: &Task, tas
 ///
 /// If the data or the settings of another publisher allow only that node, a task on another node would
 /// separate the ports when the node returns. But repair comes first for a service that others may need.
-fn find_awaited_node(state: &State, view: &ClusterView<'_>, companions: &Companions) -> Option<String> {
+fn find_awaited_node<'a>(
+    state: &'a State,
+    view: &ClusterView<'_>,
+    companions: &Companions,
+) -> Option<Hold<'a>> {
     let own = companions.own.as_ref()?;
     let locations = view.locations();
     let is_away = |node: &Node| node.status.state != NodeState::Ready || node.must_release_tasks();
@@ -263,10 +267,7 @@ fn find_awaited_node(state: &State, view: &ClusterView<'_>, companions: &Compani
         other.nodes.contains(&node.id)
             && !elsewhere.any(|another| locations.can_host(&other.service, another))
     })?;
-    Some(format!(
-        "its ports at an address belong with those of {}, which can run only on {}",
-        tied.service.name, node.name
-    ))
+    Some(Hold::Node(node, tied.service.clone()))
 }
 
 /// Returns whether a service also has clients that reach it on any node: at a port without an address,

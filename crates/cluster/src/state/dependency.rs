@@ -11,7 +11,7 @@
 //! * a job *has runs* if a schedule or a request starts it, and not a change of its spec;
 //! * a job *skips its run* if a rollback has restored it: it counts as completed without running.
 
-use super::State;
+use super::{State, Unmet, Wait};
 use crate::{
     level::Level,
     model::{
@@ -31,17 +31,35 @@ enum Versions {
     Any,
 }
 
-/// Returns why `service` cannot start or be updated yet ("waiting for db to be healthy"), or `None` if
-/// nothing blocks it.
+/// Returns what `service` waits for before it starts or is updated.
 #[must_use]
-pub fn find_unmet(state: &State, service: &Service) -> Option<String> {
+pub fn find_unmet<'a>(state: &'a State, service: &'a Service) -> Option<Wait<'a>> {
     find_unmet_for_version(state, service, service.template_version)
+}
+
+/// Returns what the tasks of a template version wait for before they get a node. Only its first tasks wait,
+/// and the first ones after a stop.
+#[must_use]
+pub fn find_unmet_for_first_tasks<'a>(
+    state: &'a State,
+    service: &'a Service,
+    version: u64,
+) -> Option<Wait<'a>> {
+    let has_passed = |task: &Arc<Task>| {
+        task.node.is_some()
+            && service.has_equivalent_templates(task.template_version, version)
+            && !state.precedes_stop(task)
+    };
+    if service.spec.depends_on.is_empty() || state.tasks_of(service.id).any(has_passed) {
+        return None;
+    }
+    find_unmet_for_version(state, service, version)
 }
 
 /// Returns why tasks of a template version cannot start yet. Only a new version waits for the updates of its
 /// dependencies.
 #[must_use]
-pub fn find_unmet_for_version(state: &State, service: &Service, version: u64) -> Option<String> {
+pub fn find_unmet_for_version<'a>(state: &'a State, service: &'a Service, version: u64) -> Option<Wait<'a>> {
     // A job that skips its run has nothing to wait for. A global job still runs on nodes that join later.
     if service.skips_run() && !service.spec.mode.is_global() {
         return None;
@@ -52,10 +70,10 @@ pub fn find_unmet_for_version(state: &State, service: &Service, version: u64) ->
     // The rollback is about to replace the tasks of an untried version. They must not start meanwhile,
     // because the migration that they depend on may have failed.
     if !service.spec.depends_on.is_empty()
-        && is_restored(state, service)
-        && is_untried(state, service, version)
+        && ((is_restored(state, service) && is_untried(state, service, version))
+            || planted_bugs::is_active(Bug::ReplacementAwaitedInVain))
     {
-        return Some("waiting for the rollback".to_owned());
+        return Some(Wait::Replacement { is_rollback: true });
     }
     let mut dependencies = service.spec.depends_on.iter();
     dependencies
@@ -63,14 +81,14 @@ pub fn find_unmet_for_version(state: &State, service: &Service, version: u64) ->
 }
 
 /// Returns why a run of a job cannot start with this template version, even if earlier runs have started.
-pub(crate) fn find_wait_of_run(state: &State, job: &Service, version: u64) -> Option<String> {
+pub(super) fn find_wait_of_run<'a>(state: &'a State, job: &Service, version: u64) -> Option<Wait<'a>> {
     if !job.spec.has_runs() {
         return None;
     }
     // The orchestrator is about to give the run a task of the current version, unless the rollout is paused.
     // The replaced version must not start meanwhile: its migration may have failed, or may still run.
     if version != job.template_version && !job.is_paused() {
-        return Some("waiting for the current version of the job".to_owned());
+        return Some(Wait::Replacement { is_rollback: false });
     }
     // A rollback lets a migration finish. Servers return at once, but a run can wait for its end.
     let mut awaited = job.spec.depends_on.iter().filter(|(_, entry)| entry.condition == Condition::Completed);
@@ -82,22 +100,24 @@ pub(crate) fn find_wait_of_run(state: &State, job: &Service, version: u64) -> Op
                 && !other.has_equivalent_templates(task.template_version, other.template_version)
         };
         (is_one_shot(state, other) && state.tasks_of(other.id).any(is_finishing))
-            .then(|| format!("waiting for {short_name} to end: a replaced version still runs"))
+            .then_some(Wait::Dependency(other, Unmet::ReplacedRun))
     })
 }
 
 /// Returns why this template version of `service` waits for one dependency, the service `short_name` of its
 /// stack.
-fn find_wait_for(
-    state: &State,
+fn find_wait_for<'a>(
+    state: &'a State,
     service: &Service,
     version: u64,
-    short_name: &str,
+    short_name: &'a str,
     dependency: Dependency,
-) -> Option<String> {
+) -> Option<Wait<'a>> {
     let name = ServiceName::new(&service.name.stack, short_name);
-    let Some(other) = state.service_named(&name) else {
-        return dependency.required.then(|| format!("waiting for {short_name}: there is no such service"));
+    let Some(other) =
+        state.service_named(&name).filter(|_| !planted_bugs::is_active(Bug::ServiceAwaitedInVain))
+    else {
+        return dependency.required.then_some(Wait::MissingService(short_name));
     };
     // A restored version has run before, so it does not wait for a one-shot again. But a job that has runs
     // may never have run, if it has been waiting for the very first migration.
@@ -110,11 +130,10 @@ fn find_wait_for(
     }
     // As in an update, dependencies go first in a rollback.
     if service.is_rolling_back() && other.is_rolling_back() && !state.awaits_admission(other) {
-        return Some(format!("waiting for {short_name} to be rolled back"));
+        return Some(Wait::Dependency(other, Unmet::Rollback));
     }
     let versions = select_versions(state, service, version, other);
-    let condition = find_unmet_condition(state, other, dependency, versions)?;
-    Some(format!("waiting for {short_name} {condition}"))
+    Some(Wait::Dependency(other, find_unmet_condition(state, other, dependency, versions)?))
 }
 
 /// Returns whether a rollback has led a service to a version that has run before.
@@ -219,16 +238,16 @@ fn list_tasks<'a>(state: &'a State, service: &Service, versions: Versions) -> Ve
         .collect()
 }
 
-/// Returns what a dependent still waits for, such as "to be healthy". Here, `service` is the dependency.
+/// Returns what a dependent still waits for. Here, `service` is the dependency.
 ///
 /// With `Versions::Newest`, a met condition is not enough: the update of `service` has to end too. An
 /// optional dependency blocks nothing once `service` has failed permanently or its update is paused.
-fn find_unmet_condition(
-    state: &State,
+fn find_unmet_condition<'a>(
+    state: &'a State,
     service: &Service,
     dependency: Dependency,
     versions: Versions,
-) -> Option<String> {
+) -> Option<Unmet<'a>> {
     let has_completed_before = versions == Versions::Any
         && is_one_shot(state, service)
         && matches!(state.find_baseline(service), Baseline::Completed(_));
@@ -238,40 +257,38 @@ fn find_unmet_condition(
         return None;
     }
     let tasks = list_tasks(state, service, versions);
-    let (is_met, goal) = match dependency.condition {
-        Condition::Started => (has_started(service, &tasks), "to start"),
-        Condition::Healthy => (is_healthy(service, &tasks), "to be healthy"),
-        Condition::Completed => (has_completed(service, &tasks), "to complete"),
+    let goal = dependency.condition;
+    let is_met = match goal {
+        _ if planted_bugs::is_active(Bug::DependencyAwaitedInVain) => false,
+        Condition::Started => has_started(service, &tasks),
+        Condition::Healthy => is_healthy(service, &tasks),
+        Condition::Completed => has_completed(service, &tasks),
     };
     // While clients are held back, the update cannot end, and each wait makes the outage longer.
     if is_met && (versions == Versions::Any || state.awaits_admission(service)) {
         return None;
     }
     if service.stop.is_some() && (!is_met || service.has_open_update()) {
-        return dependency.required.then(|| format!("{goal}: it is stopped"));
+        return dependency.required.then_some(Unmet::Stopped(goal));
     }
     if service.is_paused() {
-        return dependency.required.then(|| format!("{goal}: its update has failed and is paused"));
+        return dependency.required.then_some(Unmet::Paused(goal));
     }
     if service.rollout.as_ref().is_some_and(|rollout| rollout.state.is_active()) {
-        return Some(format!("{goal}: it is being updated"));
+        return Some(Unmet::Updating(goal));
     }
     if is_met {
         return None;
     }
-    let failed = tasks.iter().rev().find(|task| {
+    let failed = tasks.iter().copied().rev().find(|task| {
         matches!(task.status.state, TaskState::Failed | TaskState::Rejected | TaskState::Orphaned)
             || (task.is_final() && state.is_interrupted(task))
     });
     // A failure is only permanent if no other task is still meant to run.
     let has_wanted_task = tasks.iter().any(|task| task.is_wanted());
     match failed {
-        Some(task) if !has_wanted_task => {
-            let reason =
-                if task.status.message.is_empty() { task.status.state.name() } else { &*task.status.message };
-            dependency.required.then(|| format!("{goal}: it has failed ({reason})"))
-        }
-        _ => Some(goal.to_owned()),
+        Some(task) if !has_wanted_task => dependency.required.then_some(Unmet::Failed(goal, task)),
+        _ => Some(Unmet::Condition(goal)),
     }
 }
 

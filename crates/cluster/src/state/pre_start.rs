@@ -5,7 +5,10 @@
 //! only one task of the template a node.
 
 use super::State;
-use crate::model::{Service, ServiceName, StackSpec, Task, refers_to_image};
+use crate::{
+    model::{Service, ServiceName, StackSpec, Task, refers_to_image},
+    planted_bugs::{self, Bug},
+};
 
 impl State {
     /// Returns whether the next task of a template version has to run steps of `pre_start`.
@@ -26,8 +29,8 @@ impl State {
     }
 
     /// Returns the task that runs the steps of a template version, or is about to.
-    pub(crate) fn find_pre_start_task(&self, service: &Service, version: u64) -> Option<&Task> {
-        if !self.needs_pre_start(service, version) {
+    pub(super) fn find_pre_start_task(&self, service: &Service, version: u64) -> Option<&Task> {
+        if !self.needs_pre_start(service, version) && !planted_bugs::is_active(Bug::PreStartAwaitedInVain) {
             return None;
         }
         let mut placed = self.tasks_of(service.id).filter(|task| task.node.is_some() && task.is_wanted());

@@ -4,7 +4,7 @@
 //! The rule follows the data. A task waits for each writer that *leaves* its data for good. It does not wait
 //! for a writer beside which its own slot has run, because these two share the data on purpose.
 
-use super::{SlotClaim, State, dependency, eligibility::lacks_matching_node};
+use super::{State, dependency};
 use crate::{
     ids::{ServiceId, Timestamp},
     level::Level,
@@ -121,42 +121,6 @@ impl State {
                     .any(|data| self.is_replaced_on((service, task), data, (other, slot)))
             })
         })
-    }
-
-    /// Returns whether a successor of `service` waits for the data of another service, whose successors wait
-    /// for its own, also through further services. None of them starts before all old tasks of a service have
-    /// stopped, so these cannot go one by one.
-    #[must_use]
-    pub fn is_swapping_data(&self, service: &Service) -> bool {
-        if !service.may_leave_data() {
-            return false;
-        }
-        let mut awaited = BTreeSet::new();
-        let mut open = vec![service.id];
-        while let Some(id) = open.pop() {
-            let is_waiting = |task: &&Arc<Task>| {
-                task.is_wanted() && task.desired == DesiredState::Ready && task.node.is_some()
-            };
-            for task in self.tasks_of(id).filter(is_waiting) {
-                if let Some(writer) = self.find_blocking_task(SlotClaim::from(&**task))
-                    && writer.service != id
-                    && awaited.insert(writer.service)
-                {
-                    open.push(writer.service);
-                }
-            }
-        }
-        awaited.contains(&service.id)
-    }
-
-    /// Returns the task of another service that keeps `task` from its data, and is not about to stop, because
-    /// the update of that service is paused or lacks a node.
-    #[must_use]
-    pub fn find_held_writer(&self, task: &Task) -> Option<&Arc<Task>> {
-        let writer = self.find_blocking_task(task.into())?;
-        let other = self.service(writer.service)?;
-        let is_held = other.is_paused() || !other.unplaced.is_empty() || lacks_matching_node(self, other);
-        (other.id != task.service && writer.is_wanted() && is_held).then_some(writer)
     }
 
     /// Returns whether a slot of `waiting` takes `data` over from `task`.

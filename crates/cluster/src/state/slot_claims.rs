@@ -121,9 +121,10 @@ impl State {
 
     /// Returns whether `task` prevents the task of `claim`, which has the same slot, from running.
     pub(super) fn blocks(&self, service: &Service, task: &Task, claim: &SlotClaim) -> bool {
+        let has_ended = task.is_final() && !planted_bugs::is_active(Bug::TaskAwaitedInVain);
         // A task with the desired state `Ready` is only prepared, and does not start before that state
         // changes.
-        if task.is_final() || claim.id == Some(task.id) || task.desired == DesiredState::Ready {
+        if has_ended || claim.id == Some(task.id) || task.desired == DesiredState::Ready {
             return false;
         }
         if task.is_wanted() && self.starts_successor_first(task, claim.template_version) {
@@ -168,33 +169,5 @@ impl State {
     /// Returns whether a node is down or has left.
     pub(super) fn is_down(&self, node: NodeId) -> bool {
         self.node(node).is_none_or(|node| node.status.state == NodeState::Down)
-    }
-
-    /// Returns why a prepared task does not run yet: the name of the task that it waits for, and what users
-    /// can do if that task's node is down.
-    #[must_use]
-    pub fn explain_wait(&self, task: &Task) -> Option<String> {
-        if !task.is_wanted() || task.desired != DesiredState::Ready {
-            return None;
-        }
-        let blocking_task = self.find_blocking_task(task.into())?;
-        let name = self.task_name(blocking_task);
-        let Some(node) = blocking_task.node else {
-            return Some(format!("waits until the previous task {name} has ended"));
-        };
-        let node_name = self.node_name(node);
-        Some(if self.is_down(node) {
-            format!(
-                "waits for node {node_name}, which is down but may still run the previous task {name} on the same data; if \
-                 the machine is off: wharf node down {node_name}"
-            )
-        } else if self.find_held_writer(task).is_some() {
-            format!(
-                "waits until {name} on {node_name} has left its data, but the update of that service cannot \
-                 go on"
-            )
-        } else {
-            format!("waits until the previous task {name} on {node_name} has ended")
-        })
     }
 }

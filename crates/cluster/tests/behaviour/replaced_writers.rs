@@ -166,6 +166,8 @@ fn a_task_says_that_it_waits_for_a_writer_whose_update_lacks_a_node() {
         world.state.explain_wait(&world.tasks("shop/db")[0]).unwrap(),
         "waits until shop/web.1 on node-1 has left its data, but the update of that service cannot go on"
     );
+    let wait = world.state.find_task_wait(&world.tasks("shop/db")[0]).unwrap();
+    assert_eq!(wait.awaited_service(), Some(world.service("shop/web").id));
     world.add_node(4_000_000_000, 4_000);
     world.run_for(MINUTE);
     assert_eq!(world.running("shop/db").len(), 1);

@@ -6,7 +6,7 @@
 mod scripts;
 
 use scripts::{
-    CRASHING_UPDATE, DATABASE, GLOBAL_SERVICE, MONITORED_UPDATE, PREEMPTION, SCHEDULED_JOB,
+    CRASHING_UPDATE, DATABASE, GLOBAL_SERVICE, MONITORED_UPDATE, NEEDS, PREEMPTION, SCHEDULED_JOB,
     STARTS_DURING_MOVES,
 };
 use wharf_cluster::{
@@ -276,6 +276,25 @@ test_bugs! {
         |seed| run_source_scenario(seed).err();
     a_working_commit_that_fails_is_found: CommitGetsNoTime => DeploymentLost,
         |seed| run_source_scenario(seed).err();
+
+    // Waits without a cause
+    a_needless_wait_for_a_dependency_is_found: DependencyAwaitedInVain => NotConverged,
+        run_script(NEEDS, &[]);
+    a_needless_wait_for_a_service_is_found: ServiceAwaitedInVain => NotConverged, run_script(NEEDS, &[]);
+    a_needless_wait_for_a_rollback_is_found: ReplacementAwaitedInVain => NotConverged,
+        run_script(NEEDS, &[]);
+    a_needless_wait_for_a_sleeper_is_found: SleeperAwaitedInVain => NotConverged, run_script(NEEDS, &[]);
+    a_needless_wait_for_a_neighbour_is_found: NeighbourAwaitedInVain => NotConverged,
+        run_script(NEEDS, &[]);
+    a_needless_wait_for_pre_start_is_found: PreStartAwaitedInVain => NotConverged, run_script(NEEDS, &[]);
+    a_needless_wait_for_a_path_is_found: PathAwaitedInVain => NotConverged, run_script(NEEDS, &[]);
+    a_needless_wait_for_room_is_found: RoomAwaitedInVain => NotConverged, run_script(NEEDS, &[]);
+    a_needless_wait_for_a_node_is_found: PortNodeAwaitedInVain => NotConverged, run_script(NEEDS, &[]);
+    a_needless_wait_for_a_task_is_found: TaskAwaitedInVain => NotConverged,
+        run_script(MONITORED_UPDATE, &[]);
+    a_needless_wait_for_a_point_is_found: PointAwaitedInVain => NotConverged,
+        run_script(MONITORED_UPDATE, &[]);
+    an_invented_cycle_is_found: CycleInvented => BatchTooEarly, run_script(MONITORED_UPDATE, &[]);
 
     // Planned changes
     a_drain_that_takes_all_replicas_is_found: DrainTakesAll => BudgetExceeded "NodeDrained",

@@ -4,8 +4,8 @@ use wharf_cluster::{
     command::Command,
     ids::Millis,
     model::{
-        FailureAction, Mode, Mount, MountKind, RestartCondition, Schedule, ServiceName, ServiceSpec,
-        StackSpec,
+        Affinity, Condition, Dependency, Distance, FailureAction, Mode, Mount, MountKind, RestartCondition,
+        ScalePolicy, Schedule, ServiceName, ServiceSpec, StackSpec, Submounts,
     },
     state::State,
 };
@@ -29,6 +29,8 @@ pub const STARTS_DURING_MOVES: Script = &[
     |_| scale_database(1),
 ];
 pub const MONITORED_UPDATE: Script = &[|_| apply_monitored("web:1"), |_| apply_monitored("web:2")];
+/// A service needs a database in several ways, and later gets a second replica.
+pub const NEEDS: Script = &[|_| apply_needs(1), |_| apply_needs(2)];
 pub const GLOBAL_SERVICE: Script = &[|_| apply("shop", create_service("web:1", Mode::Global))];
 pub const SCHEDULED_JOB: Script = &[|_| apply_scheduled_job()];
 /// The first stack fills two nodes, and the second one needs the room of one task.
@@ -71,6 +73,21 @@ fn apply_monitored(image: &str) -> Command {
     let mut web = create_service(image, Mode::Replicated { replicas: 2 });
     web.update.choose_monitor(Millis(9_000));
     apply("shop", web)
+}
+
+fn apply_needs(replicas: u32) -> Command {
+    let mut db = create_service("db:1", Mode::Replicated { replicas: 1 });
+    let (source, submounts) = ("/srv/data".to_owned(), Submounts::Included);
+    let kind = MountKind::Bind { source, create_host_path: true, propagation: None, submounts };
+    db.template.container.mounts = vec![Mount { kind, target: "/data".to_owned(), read_only: false }];
+    db.scale = Some(Box::new(ScalePolicy { min: 0, ..ScalePolicy::default() }));
+    let mut web = create_service("web:1", Mode::Replicated { replicas });
+    let dependency = Dependency { condition: Condition::Healthy, required: true, restart: false };
+    web.depends_on.insert("db".to_owned(), dependency);
+    web.template.placement.affinities.push(Affinity::new(Distance::Near, "db", /* required */ true));
+    let services = [("db".to_owned(), db), ("web".to_owned(), web)].into();
+    let spec = StackSpec { name: "shop".to_owned(), services, ..StackSpec::default() };
+    Command::ApplyStack { spec, expected_version: None }
 }
 
 fn apply_scheduled_job() -> Command {

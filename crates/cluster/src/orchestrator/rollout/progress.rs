@@ -17,13 +17,13 @@ use crate::{
     feasibility::{Candidate, Locations, check_capacity},
     ids::Timestamp,
     level::Level,
-    model::{DesiredState, NodeState, Progress, Slot, Task, TaskState},
+    model::{NodeState, Progress, Slot, Task, TaskState},
     orchestrator::{
         context::{Context, SlotTasks},
         node_trouble::has_caused_end,
         restart::{SlotResult, ended_by_itself, next_start_time},
     },
-    state::dependency::updates_by_running,
+    state::{Wait, dependency::updates_by_running},
 };
 use std::{sync::Arc, time::Duration};
 
@@ -163,12 +163,12 @@ fn find_unfinished_batch(context: &Context<'_>, reconciled: &ReconciledSlot<'_>)
 /// * And the previous task of the slot was not stopped for this task, so the slot would be empty without the
 ///   rollout too.
 fn is_awaiting_node(context: &Context<'_>, task: &Task) -> bool {
-    let is_blocked_by_lost_node = || {
-        let blocking = context.state.find_blocking_task(task.into());
-        blocking.and_then(|other| other.node).is_some_and(|node| !context.is_reachable(node))
+    let is_blocked_by_lost_node = || match context.state.find_task_wait(task) {
+        Some(Wait::Task(other)) => other.node.is_some_and(|node| !context.is_reachable(node)),
+        _ => false,
     };
-    let is_waiting = task.status.state == TaskState::Pending
-        || (task.desired == DesiredState::Ready && task.node.is_some() && is_blocked_by_lost_node());
+    let is_waiting =
+        task.status.state == TaskState::Pending || (task.node.is_some() && is_blocked_by_lost_node());
     // `has_yielding_predecessor` checks the second condition. It needs the time at which the previous task
     // was stopped.
     is_waiting && context.state.level() >= Level::STOP_TIMES && !context.state.has_yielding_predecessor(task)
