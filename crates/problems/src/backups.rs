@@ -190,7 +190,7 @@ pub enum NodeAbsence {
 
 /// Replaces the remedies of a service that finds no node because of a stranded volume. The default advice, to
 /// add a node, would not help, because a new node would not have the volume's data.
-pub(crate) fn explain_stranded_volume(problem: &mut Problem, volume: StrandedVolume<'_>, now: Timestamp) {
+pub fn explain_stranded_volume(problem: &mut Problem, volume: StrandedVolume<'_>, now: Timestamp) {
     let StrandedVolume { name, node, absence, last_backup, other_node } = volume;
     let other = other_node.unwrap_or("NODE");
     let advise_replacement = |start: &str| match last_backup {
@@ -228,7 +228,7 @@ pub(crate) fn explain_stranded_volume(problem: &mut Problem, volume: StrandedVol
 
 /// Replaces the advice to delete a volume without a backup in a restored cluster. The machine of its former
 /// node may still serve the original, so it must not be asked to join.
-pub(crate) fn advise_empty_start(problem: &mut Problem, volume: StrandedVolume<'_>) {
+pub fn advise_empty_start(problem: &mut Problem, volume: StrandedVolume<'_>) {
     let StrandedVolume { name, other_node, .. } = volume;
     if let Some(remedy) = problem.remedies.iter_mut().find(|remedy| remedy.kind() == RemedyKind::GiveUpData) {
         let node = other_node.unwrap_or("NODE");

@@ -5,6 +5,11 @@ use std::time::Duration;
 
 use wharf_proto::v1::Problem;
 
+/// Kind of the notice about paused tasks.
+pub const PAUSE_NOTICE: &str = "paused";
+/// Kind of the notice about tasks that have not returned since a boot.
+pub const BOOT_NOTICE: &str = "starting-after-boot";
+
 /// Defines the kinds, each with its name and the variant of [`Subject`] for its objects. Problems of the same
 /// severity are displayed in the order of their kinds.
 macro_rules! define_kinds {

@@ -53,7 +53,8 @@ impl Work {
 }
 
 /// Returns a problem of the object with this name. Callers add its stack, service and node.
-pub(crate) fn create_problem(
+#[must_use]
+pub fn create_problem(
     kind: Kind,
     name: &str,
     severity: Severity,
@@ -75,26 +76,32 @@ pub(crate) fn create_problem(
 }
 
 /// Advises to run `wharf` with these arguments.
-pub(crate) fn advise(text: &str, arguments: &[&str]) -> Remedy {
+#[must_use]
+pub fn advise(text: &str, arguments: &[&str]) -> Remedy {
     offer(RemedyKind::Command, text, arguments)
 }
 
 /// Advises to run a program on the machine that has the problem.
-pub(crate) fn advise_on_machine(text: &str, words: &[&str]) -> Remedy {
+#[must_use]
+pub fn advise_on_machine(text: &str, words: &[&str]) -> Remedy {
     Remedy::of_kind(RemedyKind::OnMachine, text, &CommandLine::new(words.iter().copied()))
 }
 
 /// Advises a command that the cluster's refusals name, too. It is a constant, whose words have no spaces.
-pub(crate) fn advise_constant(text: &str, command: &'static str) -> Remedy {
+#[must_use]
+pub fn advise_constant(text: &str, command: &'static str) -> Remedy {
     Remedy::new(text, &CommandLine::new(command.split(' ')))
 }
 
-pub(crate) fn offer(kind: RemedyKind, text: &str, arguments: &[&str]) -> Remedy {
+/// Offers a remedy of some kind that runs `wharf` with these arguments.
+#[must_use]
+pub fn offer(kind: RemedyKind, text: &str, arguments: &[&str]) -> Remedy {
     Remedy::of_kind(kind, text, &CommandLine::wharf(arguments.iter().copied()))
 }
 
 /// Offers to deploy a changed Compose file. The tracker adds the name of the stack.
-pub(crate) fn offer_apply(text: &str) -> Remedy {
+#[must_use]
+pub fn offer_apply(text: &str) -> Remedy {
     offer(RemedyKind::Apply, text, &["apply"])
 }
 
@@ -112,7 +119,8 @@ pub(crate) fn name_stack_in_remedies(problem: &mut Problem) {
 
 /// Offers the log of a task. It takes the task's id, because its name would refer to the task that has
 /// replaced it.
-pub(crate) fn offer_log(task: &str) -> Remedy {
+#[must_use]
+pub fn offer_log(task: &str) -> Remedy {
     let text = format!("Read the log of its task, whose id is \"{task}\":");
     let advice = offer(RemedyKind::TaskLog, &text, &["logs", "--tail", "50", task]);
     Remedy { task: task.to_owned(), ..advice }
@@ -127,12 +135,14 @@ pub(crate) fn offer_task_log(task: &Task) -> Remedy {
 }
 
 /// Offers the logs of a service or a slot, with the logs of its removed tasks.
-pub(crate) fn offer_all_logs(name: &str) -> Remedy {
+#[must_use]
+pub fn offer_all_logs(name: &str) -> Remedy {
     advise("Read its last logs:", &["logs", "--all", "--tail", "50", name])
 }
 
 /// Offers the return of a service to a version of its template.
-pub(crate) fn offer_rollback(text: &str, service: &str, version: u64) -> Remedy {
+#[must_use]
+pub fn offer_rollback(text: &str, service: &str, version: u64) -> Remedy {
     let number = version.to_string();
     Remedy { version, ..offer(RemedyKind::RollBack, text, &["rollout", "undo", service, "--to", &number]) }
 }
@@ -143,7 +153,8 @@ pub(crate) fn offer_restart(text: &str, service: &str) -> Remedy {
 }
 
 /// Offers to remove a node that does not answer.
-pub(crate) fn offer_node_removal(node: &str) -> Remedy {
+#[must_use]
+pub fn offer_node_removal(node: &str) -> Remedy {
     offer(RemedyKind::RemoveNode, "If the machine is gone:", &["node", "rm", node])
 }
 

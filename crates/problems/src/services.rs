@@ -48,9 +48,9 @@ use crate::{
 
 /// Time for which a task may start or wait before that is a problem. It is also the shortest time for which a
 /// task must run before the failures of its predecessors are forgotten.
-pub(crate) const SETTLING_TIME: Duration = Duration::from_secs(60);
+pub const SETTLING_TIME: Duration = Duration::from_secs(60);
 /// Time for which an automatic rollback is shown.
-pub(crate) const ROLLBACK_RETENTION: Duration = Duration::from_secs(24 * 3600);
+pub const ROLLBACK_RETENTION: Duration = Duration::from_secs(24 * 3600);
 /// Time after the planned end of a canary phase at which the update is reported as waiting for a decision.
 const CANARY_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 

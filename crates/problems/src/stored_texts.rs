@@ -44,7 +44,8 @@ pub(crate) fn parse_backup_warnings(message: &str) -> BackupWarnings {
 
 /// Returns whether a deployment has done nothing, because it would only have repeated an earlier one.
 /// Only one of a level below 9, which has no `details`, is read from its message.
-pub(crate) fn is_repetition(deployment: &Deployment) -> bool {
+#[must_use]
+pub fn is_repetition(deployment: &Deployment) -> bool {
     if deployment.details.is_some() {
         return deployment.is_repetition;
     }

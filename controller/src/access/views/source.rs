@@ -11,7 +11,7 @@ use wharf_cluster::{
     sources::list_changes_by_hand,
     state::State,
 };
-use wharf_problems::find_repeated_deployment;
+use wharf_diagnosis::find_repeated_deployment;
 use wharf_proto::v1;
 
 impl View for v1::Source {

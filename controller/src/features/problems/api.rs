@@ -12,7 +12,8 @@ use crate::{
     core::Core,
 };
 use wharf_cluster::access::{Action, Rights, hide_foreign_names};
-use wharf_problems::{list_notices, select_problems};
+use wharf_diagnosis::list_notices;
+use wharf_problems::select_problems;
 use wharf_proto::v1::{
     ListProblemsRequest, Problems,
     metrics_api_client::MetricsApiClient,

@@ -27,13 +27,15 @@ use wharf_cluster::{
     routing::{Routing, addresses::list_managed_hosts},
     state::State,
 };
+use wharf_diagnosis::{
+    announce_failovers, find_excess_names, find_plain_traffic, find_record_problem, find_source_problems,
+    find_target_problem,
+};
 use wharf_problems::{
-    Disk, Kind, LargeContainer, ProblemList, ProblemTracker, Timing, announce_failovers,
-    describe_proxy_failure, find_backup_problem, find_certificate_problems, find_clock_problem,
-    find_controller_problems, find_disk_problem, find_excess_names, find_incomplete_adoption,
-    find_missing_data_problem, find_node_problem, find_overdue_time, find_plain_traffic, find_record_problem,
-    find_refused_copies, find_source_problems, find_target_problem, find_timing_problems,
-    warn_about_volume_data,
+    Disk, Kind, LargeContainer, ProblemList, ProblemTracker, Timing, describe_proxy_failure,
+    find_backup_problem, find_certificate_problems, find_clock_problem, find_controller_problems,
+    find_disk_problem, find_incomplete_adoption, find_missing_data_problem, find_node_problem,
+    find_overdue_time, find_refused_copies, find_timing_problems, warn_about_volume_data,
 };
 use wharf_proto::v1::{self, Problem};
 

@@ -18,9 +18,10 @@ use wharf_cluster::{
     routing::{Routing, certificates::list_entrances, describe_shadow},
     state::{State, dependency::is_one_shot},
 };
+use wharf_diagnosis::suspect_update;
 use wharf_problems::{
     Traffic, Work, blame_dependency, describe_lost_proxies, describe_missing_proxy, find_route_errors,
-    find_route_problem, suspect_update,
+    find_route_problem,
 };
 use wharf_proto::v1;
 use wharf_routes::{

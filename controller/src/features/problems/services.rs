@@ -16,10 +16,12 @@ use wharf_cluster::{
     routing::has_plain_route,
     state::{Candidate, State, check_placement_rules},
 };
+use wharf_diagnosis::{
+    UnplacedReason, explain_rollback, explain_unplaced, find_image_problem, offer_way_back, suspect_update,
+};
 use wharf_problems::{
-    Kind, NodeAbsence, Severity, StrandedVolume, TypedProblem, UnplacedReason, Work, explain_rollback,
-    explain_unplaced, find_ended_server, find_image_problem, find_logged_task, find_next_deadline,
-    find_service_problem, is_settled, offer_way_back, suspect_update,
+    Kind, NodeAbsence, Severity, StrandedVolume, TypedProblem, Work, find_ended_server, find_logged_task,
+    find_next_deadline, find_service_problem, is_settled,
 };
 use wharf_proto::v1::{Problem, Remedy};
 use wharf_units::CommandLine;
@@ -92,7 +94,7 @@ pub(super) fn examine_service(
     let view = convert_service(state, service);
     let mut problem = find_service_problem(&view, &tasks, now)
         .or_else(|| find_ended_server(&view, &tasks, has_route))
-        .or_else(|| wharf_problems::find_long_migration(state, service, now));
+        .or_else(|| wharf_diagnosis::find_long_migration(state, service, now));
     // Name an unavailable node as the cause, if it can cause this kind of problem or a task was lost with its
     // node.
     let nodes = slots.iter().flat_map(|tasks| list_nodes_of_slot(state, tasks));
@@ -131,11 +133,11 @@ pub(super) fn examine_service(
         _ => {}
     }
     if let Some(problem) = &mut problem {
-        wharf_problems::drop_failed_versions(problem, state, service);
-        wharf_problems::explain_point(problem, state, service);
+        wharf_diagnosis::drop_failed_versions(problem, state, service);
+        wharf_diagnosis::explain_point(problem, state, service);
         offer_start(problem, state, service);
     }
-    problem.take_if(|problem| wharf_problems::is_excused_by_point(problem, state, service));
+    problem.take_if(|problem| wharf_diagnosis::is_excused_by_point(problem, state, service));
     // `None` unless the service is updated automatically when its image changes.
     let image_update = assess(state, service, now);
     let deadlines = [
@@ -150,7 +152,7 @@ pub(super) fn examine_service(
     let of_files = wharf_problems::find_replaced_file_problem(state, service);
     let of_ports = wharf_problems::find_open_database_problem(state, service)
         .into_iter()
-        .chain(wharf_problems::find_plain_route(state, service));
+        .chain(wharf_diagnosis::find_plain_route(state, service));
     Examination {
         problems: problem.into_iter().chain(of_image).chain(of_files).chain(of_ports).collect(),
         deadline: deadlines.into_iter().flatten().min(),

@@ -8,7 +8,7 @@ use wharf_cluster::{
     model::Volume,
     state::State,
 };
-use wharf_problems::find_standby_problems;
+use wharf_diagnosis::find_standby_problems;
 
 /// Time between two examinations of a volume with a standby. Changes of nodes and services affect it.
 const INTERVAL: Duration = Duration::from_secs(5);

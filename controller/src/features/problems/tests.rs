@@ -156,7 +156,7 @@ fn a_recent_update_is_a_suspect_but_a_restart_is_not() {
         let rollout = service.rollout.as_mut().unwrap();
         (rollout.state, rollout.from) = (wharf_cluster::model::RolloutState::Completed, rollout.to - 1);
         let mut problem = wharf_proto::v1::Problem::default();
-        wharf_problems::suspect_update(&mut problem, &leader.state, &service, leader.now);
+        wharf_diagnosis::suspect_update(&mut problem, &leader.state, &service, leader.now);
         assert_eq!(problem.remedies.len(), count, "{problem:?}");
     }
 }

@@ -546,14 +546,14 @@ mod tests {
         let last = Deployment { state: DeploymentState::RolledBack, applied, ..Deployment::default() };
         let stack = SourceStack { deployments: vec![Arc::new(last.clone())], ..SourceStack::default() };
         let next = Deployment { number: 1, state: DeploymentState::Failed, ..Deployment::default() };
-        assert_eq!(wharf_problems::find_repeated_deployment(&stack, &next), None);
+        assert_eq!(wharf_diagnosis::find_repeated_deployment(&stack, &next), None);
         let message = check_repetition("shop", &stack, &next, "").unwrap_err().to_string();
         let refused = Deployment { message, ..next };
-        assert_eq!(wharf_problems::find_repeated_deployment(&stack, &refused), Some(&last));
+        assert_eq!(wharf_diagnosis::find_repeated_deployment(&stack, &refused), Some(&last));
         // From feature level 9 on, the message does not decide.
         for is_repetition in [false, true] {
             let typed = Deployment { details: Some(String::new()), is_repetition, ..refused.clone() };
-            assert_eq!(wharf_problems::find_repeated_deployment(&stack, &typed).is_some(), is_repetition);
+            assert_eq!(wharf_diagnosis::find_repeated_deployment(&stack, &typed).is_some(), is_repetition);
         }
     }
 }

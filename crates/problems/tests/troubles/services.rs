@@ -2,9 +2,9 @@
 
 use crate::{HOUR, MINUTE, NOW, list_commands};
 use wharf_cluster::{ids::Timestamp, state::State};
+use wharf_diagnosis::{UnplacedReason, explain_unplaced};
 use wharf_problems::{
-    NodeAbsence, StrandedVolume, UnplacedReason, explain_unplaced, find_ended_server, find_next_deadline,
-    find_service_problem, list_at_once,
+    NodeAbsence, StrandedVolume, find_ended_server, find_next_deadline, find_service_problem, list_at_once,
 };
 use wharf_proto::{
     display::format_running,

@@ -11,7 +11,7 @@ use wharf_cluster::{
     },
     state::State,
 };
-use wharf_problems::find_standby_problems;
+use wharf_diagnosis::find_standby_problems;
 use wharf_proto::v1::Problem;
 
 const VOLUME: &str = "shop_data";

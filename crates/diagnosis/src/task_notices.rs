@@ -10,14 +10,9 @@ use wharf_cluster::{
     model::{Service, StopReason, Task, strip_digest, update_stage::Stage},
     state::State,
 };
+use wharf_problems::{BOOT_NOTICE, PAUSE_NOTICE, advise};
 use wharf_proto::v1::Notice;
 
-use crate::problem::advise;
-
-/// Kind of the notice about paused tasks.
-pub const PAUSE_NOTICE: &str = "paused";
-/// Kind of the notice about tasks that have not returned since a boot.
-pub const BOOT_NOTICE: &str = "starting-after-boot";
 /// Largest number of tasks that one notice names.
 const MAX_TASKS: usize = 20;
 

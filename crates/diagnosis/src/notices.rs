@@ -7,12 +7,11 @@ use wharf_cluster::{
     notices,
     state::State,
 };
+use wharf_problems::{advise, advise_constant};
 use wharf_proto::v1::{Notice, Remedy};
 
 use crate::{
-    adoption_notices::list_adoption_notices,
-    backup_notices::find_repository_notice,
-    problem::{advise, advise_constant},
+    adoption_notices::list_adoption_notices, backup_notices::find_repository_notice,
     task_notices::list_task_notices,
 };
 

@@ -1,12 +1,12 @@
 //! Reasons why a task finds no node, for which a further node would not help.
 
 use wharf_cluster::{ids::Timestamp, state::State};
+use wharf_problems::{
+    NodeAbsence, StrandedVolume, Work, advise, advise_empty_start, explain_stranded_volume, offer_apply,
+};
 use wharf_proto::{remedies::RemedyKind, v1::Problem};
 
 use crate::{
-    NodeAbsence, StrandedVolume, Work,
-    backups::{advise_empty_start, explain_stranded_volume},
-    problem::{advise, offer_apply},
     standbys::explain_takeover,
     volume_copies::{advise_spare_copy, find_missing_data},
 };

@@ -3,12 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use wharf_cluster::{model::AdoptionStage, state::State};
+use wharf_problems::advise;
 use wharf_proto::{
     adoption::{KEPT_FILES_TOPIC, VISITS_TOPIC},
     v1::Notice,
 };
-
-use crate::problem::advise;
 
 /// Returns one notice for the projects of each node that are at the same stage of their adoption.
 /// `stack` limits them to one project, unless it is empty.

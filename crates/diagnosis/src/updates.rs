@@ -15,17 +15,16 @@ use wharf_cluster::{
     },
     state::{Candidate, State, check_placement_rules},
 };
+use wharf_problems::{
+    Kind, ROLLBACK_RETENTION, Severity, TypedProblem, advise, create_problem, offer, offer_all_logs,
+    offer_apply, offer_rollback,
+};
 use wharf_proto::{
     remedies::RemedyKind,
     v1::{Problem, Remedy},
 };
 
-use crate::{
-    Kind, Severity, TypedProblem,
-    points::offer_return,
-    problem::{advise, create_problem, offer, offer_all_logs, offer_apply, offer_rollback},
-    services::ROLLBACK_RETENTION,
-};
+use crate::points::offer_return;
 
 /// Time after its completion for which an update is suspected of causing the service's problems.
 const SUSPECT_TIME: Duration = Duration::from_secs(3600);

@@ -7,12 +7,8 @@ use wharf_cluster::{
     model::RecordStatus,
     routing::addresses::{MAX_STACK_NAMES, MAX_USER_NAMES, ManagedHost, PUBLIC_ADDRESS_LABEL},
 };
+use wharf_problems::{Kind, Severity, advise, create_problem};
 use wharf_proto::v1::Problem;
-
-use crate::{
-    Kind, Severity,
-    problem::{advise, create_problem},
-};
 
 /// Returns the problem of the DNS records of a host name that has a route. If no node serves the name, the
 /// result is `None`, because that is reported as a problem of the nodes and the route.

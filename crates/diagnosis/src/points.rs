@@ -12,18 +12,14 @@ use wharf_cluster::{
     },
     state::State,
 };
+use wharf_problems::{Kind, SETTLING_TIME, Severity, TypedProblem, advise, create_problem, offer, offer_log};
 use wharf_proto::{
     point_text::name_data,
     remedies::RemedyKind,
     v1::{Problem, Remedy},
 };
 
-use crate::{
-    Kind, Severity, TypedProblem,
-    problem::{advise, create_problem, offer, offer_log},
-    services::SETTLING_TIME,
-    updates::append_sentence,
-};
+use crate::updates::append_sentence;
 
 /// Sentence for a failed update whose data has returned by itself.
 pub(crate) const DATA_IS_BACK: &str =

@@ -27,16 +27,13 @@ use wharf_cluster::{
     },
     state::{KnownCopy, State},
 };
+use wharf_problems::{Kind, Severity, advise, advise_on_machine, create_problem};
 use wharf_proto::{
     display::format_span,
     v1::{Problem, Remedy},
 };
 
-use crate::{
-    Kind, Severity,
-    problem::{advise, advise_on_machine, create_problem},
-    volume_copies::create_use_command,
-};
+use crate::volume_copies::create_use_command;
 
 /// Time for which a failover is listed.
 const FAILOVER_TIME: Duration = Duration::from_secs(3600);

@@ -5,16 +5,12 @@ use wharf_cluster::{
     model::{CopyRole, NodeState, Volume},
     state::{KnownCopy, State},
 };
+use wharf_problems::{Kind, Severity, advise, advise_on_machine, create_problem, offer_node_removal};
 use wharf_proto::{
     remedies::RemedyKind,
     v1::{Problem, Remedy},
 };
 use wharf_units::CommandLine;
-
-use crate::{
-    Kind, Severity,
-    problem::{advise, advise_on_machine, create_problem, offer_node_removal},
-};
 
 /// Largest number of copies that a problem names.
 const MAX_NAMED_COPIES: usize = 5;

@@ -14,13 +14,11 @@ use wharf_cluster::{
     releases::points::has_data_returned,
     state::State,
 };
+use wharf_problems::{Kind, Severity, advise, create_problem, is_repetition, offer_all_logs, offer_log};
 use wharf_proto::v1::{Problem, Remedy};
 
 use crate::{
-    Kind, Severity,
     points::{DATA_IS_BACK, mention_returned_data},
-    problem::{advise, create_problem, offer_all_logs, offer_log},
-    stored_texts::is_repetition,
     updates::append_sentence,
 };
 

@@ -1,9 +1,8 @@
 //! Notices for admins about the cluster's repository.
 
 use wharf_cluster::{backup::SET_REPOSITORY_COMMAND, model::NoticeKind, state::State};
+use wharf_problems::advise_constant;
 use wharf_proto::v1::Notice;
-
-use crate::problem::advise_constant;
 
 /// Returns a notice if the repository is on the disk that has the data.
 pub(crate) fn find_repository_notice(state: &State) -> Option<Notice> {

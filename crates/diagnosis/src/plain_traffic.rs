@@ -8,12 +8,8 @@ use wharf_cluster::{
     routing::{find_exposed_path, has_plain_route, list_task_nodes},
     state::State,
 };
+use wharf_problems::{Kind, Severity, advise, create_problem, offer_apply};
 use wharf_proto::v1::{Problem, Remedy};
-
-use crate::{
-    Kind, Severity,
-    problem::{advise, create_problem, offer_apply},
-};
 
 /// Largest number of other nodes that the problem names.
 const NAMED_NODES: usize = 3;
