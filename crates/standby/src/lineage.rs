@@ -61,3 +61,24 @@ pub fn add_ancestors(ancestors: &mut Vec<String>, rounds: &[String]) {
     }
     ancestors.drain(..ancestors.len().saturating_sub(MAX_ANCESTORS));
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use wharf_cluster::model::{find_former_epoch, format_standby_snapshot_name};
+
+    #[test]
+    fn the_names_of_rounds_tell_which_node_has_the_older_disk() {
+        let first = name_round(Timestamp(5_000), &[], 7);
+        // The clock has been set back.
+        let second = name_round(Timestamp(1_000), std::slice::from_ref(&first), 3);
+        assert_eq!((second.len(), find_round_time(&second)), (32, Some(Timestamp(5_001))));
+        assert!(is_writer_outdated(std::slice::from_ref(&first), &second));
+        for offered in [first.as_str(), second.as_str(), "", "ffffffffffffffffffffffffffffffff"] {
+            assert!(!is_writer_outdated(std::slice::from_ref(&second), offered), "{offered}");
+        }
+        let names =
+            [format_standby_snapshot_name(9, &first), "before-failover-8".to_owned(), "nightly-7".to_owned()];
+        assert_eq!(names.map(|name| find_former_epoch(&name)), [Some(9), Some(8), None]);
+    }
+}

@@ -8,7 +8,7 @@ use crate::world::{
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use wharf_cluster::{
     command::{Command, ImageVolumeReport, TaskReport},
-    ids::{Millis, NodeId, Timestamp},
+    ids::{Millis, NodeId},
     model::{
         CopyRole, Failover, NodeDescription, StackSpec, Standby, StandbyPhase, StandbyPolicy, StandbyStep,
         VolumeCopy, VolumeSpec,
@@ -23,7 +23,7 @@ use wharf_cluster::{
     },
     state::RecoveryController,
 };
-use wharf_standby::{Member, Observations, find_round_time, is_writer_outdated, name_round};
+use wharf_standby::{Member, Observations};
 
 pub(crate) const DATA: &str = "shop_data";
 pub(crate) const LOGS: &str = "shop_logs";
@@ -447,21 +447,6 @@ fn the_copy_of_an_untrusted_node_counts_only_if_it_had_a_role() {
     report_copy(&mut world, standby, &create_former_copy(epoch));
     let spare = world.state.find_spare_copy(world.state.volume(DATA).unwrap());
     assert_eq!(spare.map(|copy| copy.node.id), Some(standby));
-}
-
-#[test]
-fn the_names_of_rounds_tell_which_node_has_the_older_disk() {
-    let first = name_round(Timestamp(5_000), &[], 7);
-    // The clock has been set back.
-    let second = name_round(Timestamp(1_000), std::slice::from_ref(&first), 3);
-    assert_eq!((second.len(), find_round_time(&second)), (32, Some(Timestamp(5_001))));
-    assert!(is_writer_outdated(std::slice::from_ref(&first), &second));
-    for offered in [first.as_str(), second.as_str(), "", "ffffffffffffffffffffffffffffffff"] {
-        assert!(!is_writer_outdated(std::slice::from_ref(&second), offered), "{offered}");
-    }
-    let names =
-        [format_standby_snapshot_name(9, &first), "before-failover-8".to_owned(), "nightly-7".to_owned()];
-    assert_eq!(names.map(|name| find_former_epoch(&name)), [Some(9), Some(8), None]);
 }
 
 #[test]
