@@ -123,11 +123,16 @@ pub(super) fn update_copy(
         blocks.insert(offset, hash_block(&data));
         written += data.len() as u64;
     }
-    let mut hash = FileHash::new(reader.size);
-    for (offset, block) in &*blocks {
+    Ok((combine_hashes(reader.size, blocks), written))
+}
+
+/// Returns the hash of a file with this size and these blocks.
+pub(super) fn combine_hashes(size: u64, blocks: &BlockHashes) -> Bytes {
+    let mut hash = FileHash::new(size);
+    for (offset, block) in blocks {
         hash.add(*offset, block);
     }
-    Ok((hash.finish(), written))
+    hash.finish()
 }
 
 /// What the points of a store know about the versions of files.

@@ -2,6 +2,7 @@
 //! the previous one, so the programs have to be paused only for the last.
 
 mod files;
+mod writer;
 
 use std::cell::RefCell;
 use std::collections::{HashMap, HashSet};
@@ -22,6 +23,7 @@ use super::space::choose_return_reserve;
 use super::store::Store;
 use crate::tasks::task::to_timestamp;
 use crate::volumes::mirror::Version;
+use crate::volumes::mirror::description::IsKnown;
 use files::{Exempt, Files, Tracked};
 
 /// Where a point has the content of its files.
@@ -88,11 +90,14 @@ impl Draft {
         files.may_wait = !is_last;
         let began = to_timestamp(SystemTime::now()).0;
         let round = RefCell::new(Round { files, previous, entries: Vec::with_capacity(count), began });
-        let mut is_known = |metadata: &Metadata, path: &[u8]| round.borrow_mut().add_known(metadata, path);
-        live.walk_except(Some(&mut is_known), &mut |handle, entry, has_content| {
+        let is_known: IsKnown<'_> = &mut |metadata, path| round.borrow_mut().add_known(metadata, path);
+        // Without earlier files, the question would only cost time.
+        let is_known = if count == 0 { None } else { Some(is_known) };
+        live.walk_except(is_known, &mut |handle, entry, has_content| {
             round.borrow_mut().add(live, handle, entry, has_content)
         })?;
         let entries = round.into_inner().entries;
+        self.files.writer.finish()?;
         self.entries = entries;
         self.last_round = is_last.then_some(began);
         Ok(self.files.bytes)

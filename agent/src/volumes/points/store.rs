@@ -362,6 +362,11 @@ impl Store {
     }
 }
 
+/// Creates an empty file of a store.
+pub(super) fn create_file(path: &Path) -> io::Result<File> {
+    File::options().read(true).write(true).create_new(true).mode(0o600).open(path)
+}
+
 /// Adds files to a store, and keeps them until it is dropped. Those that no point has by then are deleted.
 pub(super) struct Pool {
     store: Store,
@@ -401,8 +406,7 @@ impl Pool {
     /// Creates an empty file.
     pub(super) fn create(&mut self) -> io::Result<(u64, File)> {
         let number = self.hold_new();
-        let path = self.store.locate_file(number);
-        Ok((number, File::options().read(true).write(true).create_new(true).mode(0o600).open(path)?))
+        Ok((number, create_file(&self.store.locate_file(number))?))
     }
 
     /// Moves the file at `path` below a temporary directory into the store.

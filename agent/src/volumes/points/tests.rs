@@ -10,6 +10,7 @@ mod faults;
 mod interruptions;
 mod migrations;
 mod returns;
+mod small_files;
 mod snapshots;
 mod space;
 mod stored;

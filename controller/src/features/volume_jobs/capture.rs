@@ -13,7 +13,12 @@ use std::time::Instant;
 use anyhow::{Context, Result};
 use futures::future::try_join_all;
 
-use super::{Job, JobVolume, agent_job::AgentJob, csi::DriverSnapshots, rounds::Rounds};
+use super::{
+    Job, JobVolume,
+    agent_job::AgentJob,
+    csi::DriverSnapshots,
+    rounds::{Rounds, is_in_use},
+};
 use wharf_cluster::model::CopyMode;
 use wharf_proto::v1::{CopyRound, NoArguments, volume_step::Step};
 
@@ -46,7 +51,7 @@ pub(super) async fn capture(
         job.send_note(format!("copying {} on {}", volume.name, volume.node_name));
     }
     if start == Start::Precopy {
-        precopy(&mut volumes).await?;
+        precopy(job, &mut volumes).await?;
     }
     job.hold(&stopped).await?;
     run_steps(&mut volumes, |mode| (mode == CopyMode::Pause).then_some(Step::Pause(NoArguments {}))).await?;
@@ -61,13 +66,14 @@ pub(super) async fn capture(
 
 /// Takes rounds with all volumes. Otherwise, the changes of a small volume would pile up while a large one is
 /// copied.
-async fn precopy(volumes: &mut [&mut OpenVolume<'_>]) -> Result<()> {
+async fn precopy(job: &Job, volumes: &mut [&mut OpenVolume<'_>]) -> Result<()> {
     let mut rounds = Rounds::default();
     loop {
         let start = Instant::now();
         run_steps(volumes, |_| Some(Step::Copy(CopyRound::default()))).await?;
         let is_another_round_useful = rounds.record(start.elapsed());
-        if !is_another_round_useful {
+        let state = job.core.published.state();
+        if !is_another_round_useful || !volumes.iter().any(|open| is_in_use(&state, &open.volume.name)) {
             return Ok(());
         }
     }

@@ -26,6 +26,7 @@ use super::{
     agent_job::{AgentJob, MAX_SILENCE, next_message},
     job::{wait_for_interruption, wait_until_unused},
     locks::Resource,
+    rounds,
     transfer::{MoveClient, Transfer},
 };
 use crate::{
@@ -167,7 +168,8 @@ impl VolumeMover {
         transfer.target.run(Step::StartCopy(total)).await?;
         self.pull_images().await;
         self.client.send_note(format!("copying it from {from_name} to {to_name} while its tasks run"));
-        transfer.copy_in_rounds(Some((&self.client, total))).await?;
+        let is_in_use = || rounds::is_in_use(&self.core.published.state(), &self.name);
+        transfer.copy_while_in_use(Some((&self.client, total)), &is_in_use).await?;
         Ok(transfer)
     }
 

@@ -4,6 +4,8 @@
 
 use std::time::Duration;
 
+use wharf_cluster::state::State;
+
 /// A round that takes at most this long leaves few changes for the next one.
 const SHORT_ROUND: Duration = Duration::from_millis(300);
 const MAX_ROUNDS: u32 = 10;
@@ -14,6 +16,11 @@ const FRESH_ROUND: Duration = Duration::from_secs(2);
 /// Returns whether the last round can follow a first one that has begun `age` ago.
 pub(super) fn is_fresh(age: Duration) -> bool {
     age <= FRESH_ROUND
+}
+
+/// Returns whether tasks use a volume. Otherwise, there is no downtime that further rounds could shorten.
+pub(super) fn is_in_use(state: &State, volume: &str) -> bool {
+    state.tasks_using_volume(volume).next().is_some()
 }
 
 /// Rounds so far.

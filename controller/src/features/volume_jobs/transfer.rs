@@ -73,11 +73,23 @@ pub(super) type Progress<'a> = Option<(&'a MoveClient, u64)>;
 impl Transfer {
     /// Copies files that are in use, in rounds, until another round would not shorten the downtime. Only the
     /// first round reports its progress.
-    pub(super) async fn copy_in_rounds(&mut self, mut progress: Progress<'_>) -> Result<()> {
+    pub(super) async fn copy_in_rounds(&mut self, progress: Progress<'_>) -> Result<()> {
+        self.copy_while_in_use(progress, &|| true).await
+    }
+
+    /// Does the same, and also ends after a round if nothing uses the files.
+    pub(super) async fn copy_while_in_use(
+        &mut self,
+        mut progress: Progress<'_>,
+        is_in_use: &(dyn Fn() -> bool + Sync),
+    ) -> Result<()> {
         let mut rounds = Rounds::default();
         loop {
             let start = Instant::now();
             self.copy_round(CopyRound::default(), progress.take()).await?;
+            if !is_in_use() {
+                return Ok(());
+            }
             // Flush after each round, so that little is left to write during the downtime.
             self.target.run(Step::Sync(NoArguments {})).await?;
             let is_another_round_useful = rounds.record(start.elapsed());

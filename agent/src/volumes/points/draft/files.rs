@@ -10,12 +10,14 @@ use tonic::codegen::Bytes;
 use wharf_image::rootfs::file_copy::FileHandle;
 
 use super::precedes;
+use super::writer::Writer;
 use crate::volumes::mirror::Version;
-use crate::volumes::mirror::blocks::BlockHashes;
+use crate::volumes::mirror::blocks::{BlockHashes, hash_block};
 use crate::volumes::mirror::replica::clone_file;
 use crate::volumes::mirror::settling::has_exact_times;
 use crate::volumes::points::content::{
-    Known, TICK, describe_content, has_changed_within, hash_file, is_settled, read_blocks, update_copy,
+    BLOCK_SIZE, Known, TICK, combine_hashes, describe_content, has_changed_within, hash_file, is_settled,
+    read_blocks, update_copy,
 };
 use crate::volumes::points::copies::Copies;
 use crate::volumes::points::live::Live;
@@ -72,6 +74,8 @@ impl Tracked {
 
 pub(super) struct Files {
     pub(super) store: Store,
+    /// It precedes `pool`, because its thread has to end before that deletes the files.
+    pub(super) writer: Writer,
     pub(super) pool: Pool,
     pub(super) exempt: Exempt,
     /// By device and inode, so that a renamed directory costs nothing.
@@ -95,7 +99,9 @@ pub(super) struct Files {
 impl Files {
     pub(super) fn open(store: Store, live: &Live, exempt: Exempt) -> io::Result<Self> {
         let pool = Pool::open(&store)?;
+        let room = measure_room(&store.volumes)?;
         Ok(Files {
+            writer: Writer::default(),
             pool,
             known: if let Exempt::Saved(_) = exempt { Known::load(&store)? } else { Known::default() },
             exempt,
@@ -105,8 +111,9 @@ impl Files {
             may_wait: true,
             copies: None,
             claimed: 0,
-            // A few changed files are not worth a survey, unless the disk is nearly full.
-            credit: if measure_room(&store.volumes)? > 8 * CREDIT { CREDIT } else { 0 },
+            // Files that take a small part of the room are not worth a survey, unless the disk is nearly
+            // full.
+            credit: if room > 8 * CREDIT { (room / 16).clamp(CREDIT, 16 * CREDIT) } else { 0 },
             spare: None,
             store,
         })
@@ -217,6 +224,9 @@ impl Files {
         own: Option<(Content, BlockHashes)>,
     ) -> io::Result<(Content, Option<BlockHashes>)> {
         let mut content = Content { is_copy: true, ..describe_content(metadata) };
+        if own.is_none() && !live.can_clone && content.size <= BLOCK_SIZE && !content.is_sparse() {
+            return self.copy_block(live, file, content);
+        }
         let (copy, mut blocks, present_bytes) = if let Some((earlier, blocks)) = own {
             content.file = earlier.file;
             let copy = File::options().write(true).open(self.store.locate_file(earlier.file))?;
@@ -238,10 +248,28 @@ impl Files {
         Ok((Content { hash, ..content }, Some(blocks)))
     }
 
+    /// Gives a file with a single block a new copy, which exists at the end of the round.
+    fn copy_block(
+        &mut self,
+        live: &Live,
+        file: &File,
+        content: Content,
+    ) -> io::Result<(Content, Option<BlockHashes>)> {
+        self.claim(live, content.bytes)?;
+        let data = read_blocks(file, content.size, &live.cancelled).read_block(0)?;
+        let blocks = BlockHashes::from([(0, hash_block(&data))]);
+        let number = self.pool.hold_new();
+        self.writer.add(self.store.locate_file(number), data)?;
+        self.bytes += content.size;
+        Ok((Content { file: number, hash: combine_hashes(content.size, &blocks), ..content }, Some(blocks)))
+    }
+
     /// Makes room for further bytes. The first look at the free space makes room for all files, so that a
     /// point that does not fit fails at once, and names all the space that it lacks.
     fn claim(&mut self, live: &Live, bytes: u64) -> io::Result<()> {
         if bytes > self.credit {
+            // The free space has to show all earlier copies.
+            self.writer.finish()?;
             let (pending, spare) = match self.spare {
                 Some(spare) => (bytes, spare),
                 None => self.measure_rest(live)?,

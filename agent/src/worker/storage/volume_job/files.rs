@@ -19,6 +19,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::thread;
 
 use prost::Message;
 use rustix::fs::{AtFlags, CWD, StatxFlags, ioctl_ficlone, statx};
@@ -304,8 +305,14 @@ impl JobFiles {
 
     /// On the target of a move: verifies the copy, and turns it into the volume.
     pub(super) fn accept_move(&mut self, accept: &AcceptMove) -> io::Result<()> {
-        self.replica.take().ok_or_else(no_copy_error)?.finish(&accept.digest)?;
+        let replica = self.replica.take().ok_or_else(no_copy_error)?;
         let copy = self.take_copy()?;
+        // The comparison only reads the cache, so the disk can work meanwhile.
+        thread::scope(|scope| {
+            let syncing = thread::Builder::new().spawn_scoped(scope, || copy.sync())?;
+            replica.finish(&accept.digest)?;
+            syncing.join().map_err(|_| io::Error::other("a thread panicked"))?
+        })?;
         self.worker.commit_moved_volume(copy, accept.number)
     }
 
