@@ -28,7 +28,6 @@ mod grants;
 mod hidden_names;
 mod image_reads;
 mod images;
-mod legacy_authors;
 mod metadata;
 mod missing_permits;
 mod objects;

@@ -3,15 +3,14 @@
 
 mod bound_volumes;
 mod csi;
-mod legacy;
 mod local_ports;
 mod locations;
 mod moves;
 mod namespaces;
-mod node_subnets;
+pub(crate) mod node_subnets;
 mod preemption;
 mod shared_paths;
-mod steps;
+pub(crate) mod steps;
 mod unwritten_copies;
 
 pub(crate) use crate::state::eligibility::check_port_addresses;

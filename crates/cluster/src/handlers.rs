@@ -26,25 +26,24 @@ mod cluster;
 mod cluster_repository;
 mod console_sessions;
 mod data;
-mod directories;
+pub(crate) mod directories;
 mod dispatch;
 mod files;
 mod found_directories;
-mod legacy;
-mod networks;
+pub(crate) mod networks;
 mod nodes;
 mod notify;
-mod points;
+pub(crate) mod points;
 mod projects;
 mod proxy;
 mod registries;
-mod releases;
-mod rules;
-mod services;
-mod sources;
-mod tasks;
+pub(crate) mod releases;
+pub(crate) mod rules;
+pub(crate) mod services;
+pub(crate) mod sources;
+pub(crate) mod tasks;
 mod time_reset;
-mod volumes;
+pub(crate) mod volumes;
 
 pub(crate) use admission::check_as_authors;
 pub use admission::{check_command, check_quotas};
@@ -52,12 +51,13 @@ pub use points::{MAX_HOST_PATH_BYTES, MAX_PROJECT_PATH_BYTES};
 pub(crate) use points::{find_lost_task, find_outsider, is_entry, is_server, list_users};
 pub(crate) use services::kept_numbers::keep_number;
 pub use services::kept_numbers::keep_scaled_numbers;
-pub(crate) use services::{legacy::check_automatic_rollback, runs::check_not_a_run};
+pub(crate) use services::runs::check_not_a_run;
 
 use crate::{
     command::{Command, Envelope, Rollback},
     event::Event,
     level::Level,
+    replay,
     state::{Outcome, State},
 };
 use rules::EventsResult;
@@ -76,7 +76,7 @@ impl State {
 /// When the command is rejected as a whole. Batches of internal commands (placements, reports, …) are never
 /// rejected: parts that no longer apply are omitted.
 pub fn derive_events(state: &State, command: &Command) -> EventsResult {
-    legacy::derive_older_events(state, command).unwrap_or_else(|| {
+    replay::commands::derive_older_events(state, command).unwrap_or_else(|| {
         command
             .find_handler()
             .add_step(Level::DEFAULT_BACKUPS, |state, mut events| {
@@ -91,5 +91,5 @@ pub fn derive_events(state: &State, command: &Command) -> EventsResult {
 
 /// Returns the events of a planned rollback, or why it is not possible.
 pub(crate) fn derive_rollback(state: &State, rollback: &Rollback) -> EventsResult {
-    Ok(legacy::lower_events(state, releases::rollbacks::derive_rollback(state, rollback)?))
+    Ok(replay::derived_events::lower_events(state, releases::rollbacks::derive_rollback(state, rollback)?))
 }

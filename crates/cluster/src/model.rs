@@ -24,6 +24,7 @@ mod balance;
 mod branch_preview;
 mod canary;
 mod certificate;
+mod change_record;
 mod cluster_socket;
 mod console_session;
 mod container;
@@ -50,8 +51,6 @@ mod isolation;
 mod kernel_settings;
 pub mod keywords;
 mod known_secrets;
-mod legacy;
-mod legacy_messages;
 mod levels;
 pub mod local_name;
 mod log_driver;
@@ -84,6 +83,7 @@ mod stack;
 mod standalone_container;
 mod standby;
 mod stop;
+mod stored_texts;
 mod subnet;
 mod task;
 mod template;
@@ -115,6 +115,7 @@ pub(crate) use branch_preview::format_host_prefix;
 pub use branch_preview::{PREVIEW_MARK, find_preview_label};
 pub use canary::{Canary, CanaryVerdict};
 pub use certificate::{CertificateHolder, HolderRole, NewAuthority, Rotation};
+pub use change_record::{ChangeRecord, FinishedChange};
 pub use cluster_socket::{ROLE_LABEL, mounts_socket};
 pub use console_session::ConsoleSession;
 pub use container::{
@@ -161,7 +162,6 @@ pub use isolation::{
 };
 pub use kernel_settings::{BlockIo, DeviceRate, DeviceWeight, KernelSettings};
 pub use known_secrets::KnownSecrets;
-pub use legacy::{ChangeRecord, FinishedChange};
 pub use log_driver::LogDriver;
 pub use network::{
     INGRESS_NETWORK, MAX_NETWORK_PREFIX, MTU_OPTION, NETWORK_PROBLEM, Network, NetworkDriver, NetworkSpec,

@@ -6,11 +6,11 @@
 //! * `references`: which commit each stack should run; `previews`: what is different in the stack of a branch
 //! * `cleanup`: when the data of a former preview is deleted
 //! * `verdict`: whether an applied commit works; `availability`: whether a stack runs
-//! * `legacy`: the verdict of clusters that store no releases
+//! * `fallback_trials`: the verdict on trials that have no releases
 
 mod availability;
 mod cleanup;
-mod legacy;
+mod fallback_trials;
 mod previews;
 mod references;
 mod remote;

@@ -30,9 +30,9 @@ mod arbiter;
 mod failover;
 mod grouping;
 mod leftovers;
-mod legacy;
 mod limits;
 mod planner;
+mod stored_texts;
 mod users;
 
 pub use crate::state::volumes::standby_units::Unit;

@@ -7,7 +7,6 @@
 //!
 //! * `domain`: applies an event; `reconcile_queue`: the services that events concern
 //! * `snapshot`: writes and restores the state; `invariants`: what holds after every command
-//! * `legacy`: formats and rules of older feature levels
 //! * `recovery`: repairs states; `time_reset`: sets the time back
 //! * `silent_cluster`: a restored cluster whose original may still run
 //! * `history`: events as text for users; `requests`: stored responses, which make requests idempotent
@@ -39,20 +38,19 @@ pub mod dependency;
 mod dependents;
 mod device_needs;
 mod directories;
-mod domain;
+pub(crate) mod domain;
 pub(crate) mod eligibility;
 mod files;
 mod former_previews;
-mod history;
+pub(crate) mod history;
 pub(crate) mod host_paths;
 mod invariants;
-pub(crate) mod legacy;
-mod legacy_paths;
+mod level1_snapshot;
 mod load;
 pub(crate) mod needs;
 pub(crate) mod networks;
 mod node_trust;
-mod nodes;
+pub(crate) mod nodes;
 pub(crate) mod notify;
 mod one_off;
 mod own_files;
@@ -69,7 +67,7 @@ mod recovery;
 pub(crate) mod redaction;
 mod registries;
 mod rejection;
-mod release_limit;
+pub(crate) mod release_limit;
 mod releases;
 mod remedies;
 mod removed_stacks;
@@ -92,6 +90,9 @@ mod time_reset;
 pub(crate) mod volumes;
 mod waits;
 
+pub(crate) use crate::replay::wording::{
+    advise_client_upgrade, advise_force, complete_advice, format_advice,
+};
 pub use audit::MAX_AUDIT_BYTES;
 pub use certificates::KnownIdentity;
 pub use csi::CsiUsers;
@@ -104,7 +105,6 @@ pub use eligibility::{
 pub(crate) use former_previews::{Cleanup, find_cleanup, list_unrecorded_previews};
 pub use history::Record;
 pub use invariants::BrokenInvariant;
-pub(crate) use legacy::wording::{advise_client_upgrade, advise_force, complete_advice, format_advice};
 pub use load::NodeLoad;
 pub use networks::bridges::SplitNetwork;
 pub use projects::reject_missing_files;
@@ -148,18 +148,18 @@ use std::sync::Arc;
 /// Snapshots do not contain the indexes. They are rebuilt on reading, so that they always match their data.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct State {
-    level: Level,
-    cluster: Option<ClusterInfo>,
+    pub(crate) level: Level,
+    pub(crate) cluster: Option<ClusterInfo>,
     tokens: OrdMap<JoinRole, Token>,
     controllers: OrdMap<ControllerId, Controller>,
-    nodes: OrdMap<NodeId, Arc<Node>>,
+    pub(crate) nodes: OrdMap<NodeId, Arc<Node>>,
     /// The oldest removal first.
-    removed_nodes: imbl::Vector<Arc<RemovedNode>>,
-    stacks: OrdMap<Arc<str>, Arc<Stack>>,
+    pub(crate) removed_nodes: imbl::Vector<Arc<RemovedNode>>,
+    pub(crate) stacks: OrdMap<Arc<str>, Arc<Stack>>,
     /// Removed stacks whose data has stayed, with their releases.
     removed_stacks: OrdMap<Arc<str>, Arc<Stack>>,
-    services: OrdMap<ServiceId, Arc<Service>>,
-    tasks: OrdMap<TaskId, Arc<Task>>,
+    pub(crate) services: OrdMap<ServiceId, Arc<Service>>,
+    pub(crate) tasks: OrdMap<TaskId, Arc<Task>>,
     files: OrdMap<(FileKind, Arc<str>), Arc<StoredFile>>,
     /// Contents by kind, name and version.
     file_versions: OrdMap<(FileKind, Arc<str>, Arc<str>), Arc<FileVersion>>,
@@ -167,22 +167,22 @@ pub struct State {
     projects: OrdMap<Arc<str>, ProjectRecord>,
     /// Chunks and listings of these files, by stack and id.
     project_contents: OrdMap<(Arc<str>, Arc<str>), Arc<ProjectContent>>,
-    volumes: OrdMap<Arc<str>, Arc<Volume>>,
+    pub(crate) volumes: OrdMap<Arc<str>, Arc<Volume>>,
     /// Deleted volumes that nodes still keep, by id.
-    deleted_volumes: OrdMap<u64, Arc<crate::model::DeletedVolume>>,
+    pub(crate) deleted_volumes: OrdMap<u64, Arc<crate::model::DeletedVolume>>,
     /// Bind-mounted directories with data, each of which ties a slot to a node.
-    directories: OrdMap<DirectoryKey, Arc<SlotDirectory>>,
+    pub(crate) directories: OrdMap<DirectoryKey, Arc<SlotDirectory>>,
     /// Records of the absolute paths that bind mounts write to.
-    paths: OrdMap<Arc<str>, Arc<crate::model::DataRecord>>,
+    pub(crate) paths: OrdMap<Arc<str>, Arc<crate::model::DataRecord>>,
     networks: OrdMap<Arc<str>, Arc<Network>>,
-    registries: OrdMap<Arc<str>, Arc<Registry>>,
+    pub(crate) registries: OrdMap<Arc<str>, Arc<Registry>>,
     /// Open adoptions from Docker, by node and project.
     adoptions: OrdMap<(NodeId, String), Arc<crate::model::Adoption>>,
     /// Git repositories from which stacks are deployed.
     sources: OrdMap<Arc<str>, Arc<crate::model::Source>>,
     /// Repository for the backups of the replicated state.
     cluster_repository: Option<Arc<crate::model::ClusterRepository>>,
-    access: AccessRecords,
+    pub(crate) access: AccessRecords,
     audit: AuditLog,
     /// Channels that get notifications.
     targets: OrdMap<Arc<str>, Arc<crate::model::NotifyTarget>>,
@@ -193,13 +193,13 @@ pub struct State {
     /// Holders of certificates by role and id.
     holders: OrdMap<HolderRole, OrdMap<String, Arc<CertificateHolder>>>,
     history: History,
-    responses: StoredResponses,
+    pub(crate) responses: StoredResponses,
     /// Next id. Ids are never reused.
-    next_id: u64,
+    pub(crate) next_id: u64,
     /// Highest id that a volume has got.
-    last_volume_id: Option<VolumeId>,
+    pub(crate) last_volume_id: Option<VolumeId>,
     /// Latest time of all commands.
-    now: Timestamp,
+    pub(crate) now: Timestamp,
 
     // The indexes.
     node_names: OrdMap<Arc<str>, NodeId>,
@@ -279,7 +279,7 @@ impl State {
         if let Some(request) = envelope.request {
             let stored = outcome.as_ref().copied().map_err(|rejection| rejection.plain().clone());
             self.responses.record(request, self.now, stored);
-            legacy::events::expire_more_responses(self);
+            crate::replay::applied_events::expire_more_responses(self);
         }
         (outcome, events)
     }

@@ -8,8 +8,8 @@
 
 mod attachments;
 mod contents;
+mod first_layout;
 mod lease;
-mod legacy;
 mod repository;
 mod selection;
 mod unlinked;

@@ -2,7 +2,7 @@
 //! wording, and users can put any text into names.
 //!
 //! The check knows no types. It looks for a search in, or a comparison of, a value that is named like a
-//! sentence. Modules named `stored_texts*` and `legacy*` may do that, because old data has only the text.
+//! sentence. Modules named `stored_texts*` and `replay` may do that, because old data has only the text.
 
 mod exceptions;
 
@@ -99,7 +99,7 @@ pub fn check(root: &Path) -> Result<Vec<String>> {
 
 /// Returns whether a path is code of the product for the present version.
 fn is_checked(path: &str) -> bool {
-    let reads_old_data = |part: &str| part.starts_with("stored_texts") || part.starts_with("legacy");
+    let reads_old_data = |part: &str| part.starts_with("stored_texts") || part == "replay";
     !path.starts_with("tools/") && !is_test(path) && !path.split('/').any(reads_old_data)
 }
 
@@ -272,7 +272,7 @@ mod tests {
         assert!(is_checked("ctl/src/commands/network.rs"));
         for path in [
             "proto/src/stored_texts.rs",
-            "crates/cluster/src/state/legacy/joint_rollback.rs",
+            "crates/cluster/src/replay/joint_rollback.rs",
             "agent/src/spec/tests.rs",
             "tests/src/cluster.rs",
             "tools/xtask/src/links.rs",

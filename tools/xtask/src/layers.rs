@@ -27,6 +27,9 @@ const ACYCLIC_MODULES: [(&str, &str); 8] = [
     ("ctl/src", "steps/stacks"),
 ];
 
+/// Modules with the rules of older feature levels. They use every part that calls them, so they have no row.
+const OUTSIDE_OF_LAYERS: [&str; 2] = ["migrate", "replay"];
+
 /// Layers of the children of one module.
 struct Diagram<'a> {
     /// Path of the module, from the root of the crate.
@@ -129,7 +132,7 @@ impl<'a> Diagram<'a> {
                 continue;
             };
             unseen.remove(child);
-            if !self.rows.contains_key(child) {
+            if !self.rows.contains_key(child) && !OUTSIDE_OF_LAYERS.contains(&child) {
                 problems.insert(format!("{readme}: the layers lack the module {child}; add it"));
             }
             for name in self.list_forbidden_imports(&module, &read(&file)?) {

@@ -13,7 +13,7 @@
 
 use super::{
     Action, Privilege, Refusal, Rights, SocketUpdate, Subject, check_entry, check_privilege,
-    find_service_owner, legacy_authors,
+    find_service_owner,
     permits::{check_privileges, is_permitted},
     privileges::{list_container_privileges, list_service_privileges},
     routes::{has_limited_routes, is_route_label, limit_routes},
@@ -25,6 +25,7 @@ use crate::{
         Author, BackupPolicy, Delegate, HolderRole, Principal, Service, ServiceName, ServiceSpec, Source,
         StackSpec, Task, TemplateVersion, VolumeSpec, expand::has_placeholder,
     },
+    replay,
     state::{Candidate, State},
 };
 use std::sync::Arc;
@@ -34,12 +35,12 @@ impl Author {
     /// Returns the author that a state stores in the spec of a writer with these rights.
     #[must_use]
     pub fn of_writer(state: &State, rights: &Rights) -> Self {
-        legacy_authors::lower_for_spec(Author::of_rights(rights), state.level())
+        replay::authors::lower_for_spec(Author::of_rights(rights), state.level())
     }
 
     /// Returns the author that a state stores in a backup policy or an undo of a caller with these rights.
     fn of_decision(state: &State, rights: &Rights) -> Self {
-        legacy_authors::lower_for_decision(Author::of_rights(rights), state.level())
+        replay::authors::lower_for_decision(Author::of_rights(rights), state.level())
     }
 
     fn of_rights(rights: &Rights) -> Self {

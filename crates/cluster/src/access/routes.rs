@@ -9,7 +9,7 @@
 //! service with a label ("limited routes"), and checks its permits each time it derives the routes. The check
 //! of a command only gives the user an early error.
 
-mod legacy;
+mod rollbacks;
 
 use super::{
     Privilege, Refusal, find_service_owner,
@@ -83,7 +83,7 @@ pub(super) fn check_routes(
     stack: &str,
     specs: &[(&str, &ServiceSpec)],
 ) -> Result<(), Refusal> {
-    legacy::check_rollback(specs)?;
+    rollbacks::check_rollback(specs)?;
     check_privileges(state, stack, "a route or published port", &list_route_privileges(state, stack, specs))
 }
 

@@ -13,7 +13,7 @@
 //! it is tied to a node. If it has an *origin*, it mounts an existing directory of that node.
 
 use super::{
-    Candidate, Reason, csi::CsiLocations, legacy, namespaces::NamespaceUsers, node_subnets::NodeSubnets,
+    Candidate, Reason, csi::CsiLocations, namespaces::NamespaceUsers, node_subnets::NodeSubnets,
     shared_paths::SharedPaths, steps::Steps, unwritten_copies::UnwrittenCopies,
 };
 use crate::{
@@ -26,6 +26,7 @@ use crate::{
         expand::{self, TaskContext},
     },
     planted_bugs::{self, Bug},
+    replay,
     state::{ACTIVATE_COMMAND, NodeLoad, State, advise_force, describe_shared_writer, host_paths::PathKind},
 };
 use std::{
@@ -51,7 +52,7 @@ pub struct Locations<'a> {
     held_stand_ins: OnceCell<Vec<&'a Volume>>,
     node_subnets: NodeSubnets<'a>,
     csi: CsiLocations<'a>,
-    pub(super) shared_paths: SharedPaths<'a>,
+    pub(crate) shared_paths: SharedPaths<'a>,
     /// `None` in the state machine.
     unwritten_copies: Option<UnwrittenCopies<'a>>,
     /// Services that use the namespaces of others.
@@ -64,7 +65,7 @@ impl<'a> Locations<'a> {
     pub fn new(state: &'a State) -> Self {
         Locations {
             state,
-            steps: legacy::select_steps(state),
+            steps: replay::placements::select_steps(state),
             added_nodes: BTreeMap::new(),
             unreported: OnceCell::new(),
             held_stand_ins: OnceCell::new(),
@@ -81,7 +82,7 @@ impl<'a> Locations<'a> {
         Locations { unwritten_copies: Some(UnwrittenCopies::new(state)), ..Locations::new(state) }
     }
 
-    pub(super) fn is_for_leader(&self) -> bool {
+    pub(crate) fn is_for_leader(&self) -> bool {
         self.unwritten_copies.is_some()
     }
 
@@ -117,7 +118,7 @@ impl<'a> Locations<'a> {
     }
 
     /// Rejects a task whose host path is being copied or restored.
-    pub(super) fn check_held_paths(&self, candidate: Candidate<'_>) -> Result<(), Reason> {
+    pub(crate) fn check_held_paths(&self, candidate: Candidate<'_>) -> Result<(), Reason> {
         let (state, container) = (self.state, &candidate.template.container);
         if container.list_mounted_directories().next().is_none() {
             return Ok(());
@@ -217,7 +218,7 @@ impl<'a> Locations<'a> {
     }
 
     /// Keeps a silent cluster from writing to storage that its original may still use.
-    pub(super) fn check_silence(
+    pub(crate) fn check_silence(
         &self,
         volume: &Volume,
         candidate: Candidate<'_>,
@@ -470,7 +471,7 @@ impl<'a> Locations<'a> {
     }
 
     /// Records the volumes, directories and subnets that a placement claims, and returns their events.
-    pub(super) fn claim(&mut self, candidate: Candidate<'_>, node: NodeId) -> Vec<Event> {
+    pub(crate) fn claim(&mut self, candidate: Candidate<'_>, node: NodeId) -> Vec<Event> {
         let mut events = Vec::new();
         for name in list_volumes(self.state, candidate, self.state.node(node).map(|node| &**node)) {
             let name = &*name;

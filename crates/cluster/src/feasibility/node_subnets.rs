@@ -9,11 +9,12 @@
 //! The virtual IPs of services come from a separate range of the network (`service_subnet`). A service can
 //! also have an address outside of that range, and no node then gets the part that contains it.
 
-use super::{Reason, legacy::select_steps};
+use super::Reason;
 use crate::{
     event::Event,
     ids::NodeId,
     model::{ContainerSpec, INGRESS_NETWORK, Mode, Network, NetworkDriver, Node, Subnet},
+    replay::placements::select_steps,
     state::{NodeLoad, State, format_advice},
 };
 use imbl::OrdMap;
@@ -197,7 +198,7 @@ fn find_small_prefix(network: &Network) -> Option<u8> {
 }
 
 /// Returns the number of tasks that the services of a network may need on one node.
-pub(super) fn count_needed_addresses(state: &State, network: &Network) -> usize {
+pub(crate) fn count_needed_addresses(state: &State, network: &Network) -> usize {
     let modes = network.services.keys().map(|id| state.service(*id).map(|service| service.spec.mode));
     let counts = modes.map(|mode| match mode {
         Some(Mode::Replicated { replicas }) => replicas.max(1) as usize,
@@ -209,7 +210,7 @@ pub(super) fn count_needed_addresses(state: &State, network: &Network) -> usize 
 /// Returns the possible wide parts of a small network, the largest first. Returns none unless `needed`
 /// addresses would overflow a normal part. Only sizes are offered at which each of the cluster's nodes can
 /// still get a part.
-pub(super) fn list_wide_parts(state: &State, network: &Network, needed: usize) -> Vec<Subnet> {
+pub(crate) fn list_wide_parts(state: &State, network: &Network, needed: usize) -> Vec<Subnet> {
     let is_crowded = |prefix: &u8| needed + RESERVED_ADDRESSES > 1_usize << (32 - prefix);
     let Some(normal_prefix) = find_small_prefix(network).filter(is_crowded) else { return Vec::new() };
     let for_services = network.spec.driver.service_subnet(network.subnet);

@@ -42,7 +42,7 @@ type PathKinds = BTreeMap<Arc<str>, PathKind>;
 
 /// Directories in the state, and the directories that the placements accepted so far will add.
 #[derive(Clone, Debug)]
-pub(super) struct SharedPaths<'a> {
+pub(crate) struct SharedPaths<'a> {
     state: &'a State,
     /// Stacks are added when a task needs them.
     stacks: RefCell<BTreeMap<Arc<str>, StackPaths>>,
@@ -83,7 +83,7 @@ impl<'a> SharedPaths<'a> {
 
     /// Rejects `node` by the first rule of the module comment. Returns whether another service has the path
     /// there.
-    pub(super) fn check_other_services(
+    pub(crate) fn check_other_services(
         &self,
         key: &DirectoryKey,
         candidate: Candidate<'_>,
@@ -199,7 +199,7 @@ impl<'a> SharedPaths<'a> {
         }
     }
 
-    pub(super) fn add_directory(&self, key: &DirectoryKey, node: NodeId) {
+    pub(crate) fn add_directory(&self, key: &DirectoryKey, node: NodeId) {
         let node_name = self.state.node_name(node).into();
         let directory =
             SlotDirectory { key: key.clone(), node, node_name, evidence: DirectoryEvidence::Placed };
@@ -209,13 +209,13 @@ impl<'a> SharedPaths<'a> {
     }
 
     /// Returns the paths that may draw `candidate` to a node, and whether it writes to each.
-    pub(super) fn list_keys(&self, candidate: Candidate<'_>) -> impl Iterator<Item = (DirectoryKey, bool)> {
+    pub(crate) fn list_keys(&self, candidate: Candidate<'_>) -> impl Iterator<Item = (DirectoryKey, bool)> {
         let written = self.list_new_keys(candidate).into_iter().map(|key| (key, true));
         written.chain(self.list_read_keys(candidate).into_iter().map(|key| (key, false)))
     }
 
     /// Returns the paths that `candidate` writes, and for which its slot has no directory yet.
-    pub(super) fn list_new_keys(&self, candidate: Candidate<'_>) -> Vec<DirectoryKey> {
+    pub(crate) fn list_new_keys(&self, candidate: Candidate<'_>) -> Vec<DirectoryKey> {
         let state = self.state;
         let has_directories = candidate.template.container.data_directories().next().is_some();
         // Tests activate the planted bug to prove that the simulation detects it.
@@ -247,7 +247,7 @@ impl<'a> SharedPaths<'a> {
     }
 
     /// Reads the directories of a stack that `is_shared` selects, unless the stack has been read already.
-    pub(super) fn read_stack(&self, stack: &Arc<str>, is_shared: impl Fn(&SlotDirectory) -> bool) {
+    pub(crate) fn read_stack(&self, stack: &Arc<str>, is_shared: impl Fn(&SlotDirectory) -> bool) {
         self.stacks.borrow_mut().entry(stack.clone()).or_insert_with(|| {
             let mut paths = StackPaths::new();
             let keys = self.state.directories_of_stack(stack);

@@ -1,4 +1,4 @@
-//! Sequences of steps that check and record a placement. Older feature levels have their own in `legacy`, so
+//! Sequences of steps that check and record a placement. Older feature levels have their own in `replay`, so
 //! a step that is added here does not change the replay of their logs.
 
 use super::{Candidate, Locations, Reason, node_subnets};
@@ -12,7 +12,7 @@ use crate::{
 use std::fmt::Debug;
 
 /// Steps of a placement. The provided methods are those of the newest level.
-pub(super) trait Steps: Debug + Sync {
+pub(crate) trait Steps: Debug + Sync {
     /// Checks the paths of the image and of the node at which `candidate` may have data.
     fn check_paths(
         &self,
@@ -63,6 +63,6 @@ pub(super) trait Steps: Debug + Sync {
 
 /// Steps of the newest feature level.
 #[derive(Debug)]
-pub(super) struct Newest;
+pub(crate) struct Newest;
 
 impl Steps for Newest {}

@@ -3,15 +3,13 @@
 //! Each command has a function that returns its `Handler` (see `handlers/rules.rs`). The `Rules` give the
 //! feature level that it needs and who may propose it. The final closure derives its events from the state.
 
-use super::{
-    legacy,
-    rules::{Handler, Rules},
-};
+use super::rules::{Handler, Rules};
 use crate::{
     command::Command,
     event::Event,
     ids::{ControllerId, Timestamp},
     level::Level,
+    migrate,
     model::{AuditEntry, ClusterInfo, Controller, JoinRole, Token},
     state::{Rejection, State, redaction::redact_text},
 };
@@ -150,14 +148,14 @@ pub(crate) fn set_controller_votes(id: ControllerId, votes: bool) -> Handler<'st
     })
 }
 
-/// Raises the feature level, and runs the migrations (see `legacy`) of the levels that the cluster reaches.
+/// Raises the feature level, and runs the migrations of the levels that the cluster reaches.
 pub(crate) fn raise_level(to: Level) -> Handler<'static> {
     Rules::for_controllers(to).with_events(move |state| {
         if to <= state.level() {
             return Vec::new();
         }
         let mut events = vec![Event::LevelRaised { level: to }];
-        events.extend(legacy::migrate(state, to));
+        events.extend(migrate::derive_events(state, to));
         events
     })
 }

@@ -95,7 +95,7 @@ pub(crate) fn set_node(service: &ServiceName, slot: u32, node: Option<NodeId>) -
 
 /// Directories that go where those of a slot go.
 #[derive(Default)]
-pub(super) struct Followers {
+pub(crate) struct Followers {
     /// Directories of the slot's service. The tasks of their slots have to follow too.
     companions: Vec<DirectoryKey>,
     /// Directories under earlier names of the service.
@@ -103,7 +103,7 @@ pub(super) struct Followers {
 }
 
 /// Returns the events that give `node` the directories of a slot, and their `followers`.
-pub(super) fn derive_choice(
+pub(crate) fn derive_choice(
     state: &State,
     service: &ServiceName,
     slot: u32,

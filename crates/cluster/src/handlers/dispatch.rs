@@ -9,7 +9,7 @@ use super::{
     tasks::{self, task_moves},
     volumes::{self, backups, csi, volume_data, volume_holds, volume_moves},
 };
-use crate::command::Command;
+use crate::{command::Command, replay};
 
 impl Command {
     /// Returns the rules and the effects of the command. All fields are listed, so that the compiler reports
@@ -72,7 +72,7 @@ impl Command {
             Command::FailRelease { service, version, message, pauses, lacks_earlier_version } => {
                 releases::fail(*service, *version, message, *pauses, *lacks_earlier_version)
             }
-            Command::UndoRollout { service, to } => services::legacy::undo(service, *to),
+            Command::UndoRollout { service, to } => replay::rollbacks::undo(service, *to),
             Command::PromoteRollout { service } => services::canaries::promote(service),
             Command::JudgeCanary { service, version, verdict, message, rollback } => {
                 services::canaries::judge(*service, *version, *verdict, message, rollback.as_deref())

@@ -6,11 +6,9 @@
 
 mod address_pool;
 pub(super) mod connections;
-pub(super) mod encryption;
-mod legacy_addresses;
-mod legacy_ports;
+pub(crate) mod encryption;
 pub(super) mod network_allocator;
-pub(super) mod ports;
+pub(crate) mod ports;
 pub(super) mod subnet_pool;
 
 use super::rules::{EventsResult, Handler, Rules, join_service_names};
@@ -142,7 +140,7 @@ pub(super) fn derive_service_removal(state: &State, service: ServiceId) -> Vec<E
 
 /// Returns the events for the networks of a service that returns to the earlier `spec`. Fails if another
 /// service has taken one of that spec's published ports in the meantime.
-pub(super) fn derive_rollback(state: &State, service: &Service, spec: &ServiceSpec) -> EventsResult {
+pub(crate) fn derive_rollback(state: &State, service: &Service, spec: &ServiceSpec) -> EventsResult {
     let wanted = [(&service.name, &spec.template.container)];
     let keeps_ports = |other: &Service| other.id != service.id;
     crate::state::networks::ports::check_conflicts(state, wanted.into_iter(), keeps_ports)?;

@@ -3,14 +3,12 @@
 //! * `planning`: the point of a new release; `reach`: whose data the new images can change; `coverage`: that
 //!   data; `application`: its services, and who else can write; `newcomers`: what new services mean for it
 //! * `removals`: the release that records the removal of a stack with data
-//! * `legacy`: the plans of feature level 9
 //! * `steps`: the command with which the leader records the end of a step
 
-mod application;
-mod coverage;
-mod legacy;
-mod newcomers;
-mod planning;
+pub(crate) mod application;
+pub(crate) mod coverage;
+pub(crate) mod newcomers;
+pub(crate) mod planning;
 mod reach;
 mod removals;
 pub(super) mod steps;
@@ -25,6 +23,7 @@ use crate::{
     command::{Command, Rollback},
     event::Event,
     model::{DesiredState, PointStep, ReleaseOrigin, ReleaseOutcome, RestorePoint, ServiceName, Stack},
+    replay,
     state::{Rejection, State},
 };
 use std::sync::Arc;
@@ -139,7 +138,7 @@ fn derive_release(
             Some(source) => plan.plan_return(source),
             // After a failure, the way back must not wait. It is only taken if it is no risk for the data.
             None if release.origin == ReleaseOrigin::Rollback && inherited.is_none() => None,
-            None => legacy::plan_update(plan, is_declined),
+            None => replay::points::plan_update(plan, is_declined),
         };
         let failed_return = inherited.filter(|earlier| {
             earlier.is_automatic() && !earlier.failure.is_empty() && release.origin == ReleaseOrigin::Rollback

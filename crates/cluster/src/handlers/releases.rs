@@ -5,7 +5,7 @@
 //! Each command has a function that returns its `Handler` (see `handlers/rules.rs`). The `Rules` give the
 //! feature level that it needs and who may propose it. The final closure derives its events from the state.
 
-pub(super) mod recording;
+pub(crate) mod recording;
 pub(super) mod rollbacks;
 
 use super::rules::{Handler, Rules};

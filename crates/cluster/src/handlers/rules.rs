@@ -12,6 +12,7 @@ use crate::{
     event::Event,
     level::Level,
     model::{AuditEntry, ServiceName},
+    replay,
     state::{Rejection, State},
 };
 use std::collections::BTreeSet;
@@ -37,7 +38,7 @@ pub type EventsResult = Result<Vec<Event>, Rejection>;
 type Check<'a> = Box<dyn Fn(User) -> Result<(), Refusal> + 'a>;
 
 /// Conditions for proposing a command, and what others may learn about it.
-pub(super) struct Rules<'a> {
+pub(crate) struct Rules<'a> {
     level: Level,
     /// Check for non-admin callers.
     check: Check<'a>,
@@ -54,7 +55,7 @@ impl<'a> Rules<'a> {
     /// `level` is the level that a controller must support to read the command: the newest one for a new
     /// command. A new field raises it too, unless the field has its default value. The default must not be
     /// serialized (`skip_serializing_if`) and has to mean what the command did without the field.
-    pub(super) fn for_users(
+    pub(crate) fn for_users(
         level: Level,
         check: impl Fn(User) -> Result<(), Refusal> + 'a,
         audit: impl Fn(&State) -> AuditEntry + 'a,
@@ -90,7 +91,7 @@ impl<'a> Rules<'a> {
     }
 
     /// Adds the function that returns the events of the command, or rejects it.
-    pub(super) fn with_effects(self, effects: impl Fn(&State) -> EventsResult + 'a) -> Handler<'a> {
+    pub(crate) fn with_effects(self, effects: impl Fn(&State) -> EventsResult + 'a) -> Handler<'a> {
         Handler { rules: self, effects: Box::new(effects) }
     }
 
@@ -150,8 +151,8 @@ impl<'a> Handler<'a> {
         (self.rules.guard)(user)
     }
 
-    pub(super) fn derive_events(&self, state: &State) -> EventsResult {
-        Ok(super::legacy::lower_events(state, (self.effects)(state)?))
+    pub(crate) fn derive_events(&self, state: &State) -> EventsResult {
+        Ok(replay::derived_events::lower_events(state, (self.effects)(state)?))
     }
 
     /// Returns whether the command may be proposed in a state, and would change it.

@@ -17,12 +17,10 @@ pub(super) mod containers;
 pub(super) mod executions;
 pub(super) mod image_updates;
 pub(super) mod kept_numbers;
-pub(super) mod legacy;
-mod legacy_reverts;
 mod renames;
 pub(super) mod restarts;
 pub(super) mod run_queue;
-pub(super) mod runs;
+pub(crate) mod runs;
 pub(super) mod scaling;
 pub(super) mod single_services;
 pub(super) mod stacks;
@@ -43,6 +41,7 @@ use crate::{
         AuditEntry, Mode, ReleaseOrigin, Rollout, RolloutState, Schedule, Service, ServiceName, ServiceSpec,
         TaskTemplate,
     },
+    replay,
     state::{Rejection, RejectionKind, State},
 };
 use runs::check_not_a_run;
@@ -51,13 +50,13 @@ use std::{
     sync::Arc,
 };
 
-fn find_service<'a>(state: &'a State, name: &ServiceName) -> Result<&'a Arc<Service>, Rejection> {
+pub(crate) fn find_service<'a>(state: &'a State, name: &ServiceName) -> Result<&'a Arc<Service>, Rejection> {
     state.service_named(name).ok_or_else(|| Rejection::missing("service", name))
 }
 
 /// Returns the events that increment the versions of `stacks`. A change that a client has planned with an
 /// earlier version is then rejected.
-fn update_stack_versions(state: &State, stacks: impl IntoIterator<Item = Arc<str>>) -> Vec<Event> {
+pub(crate) fn update_stack_versions(state: &State, stacks: impl IntoIterator<Item = Arc<str>>) -> Vec<Event> {
     let stacks: BTreeSet<Arc<str>> = stacks.into_iter().collect();
     stacks
         .into_iter()
@@ -70,7 +69,7 @@ fn update_stack_versions(state: &State, stacks: impl IntoIterator<Item = Arc<str
 
 /// Returns the version of `template` in `service`: the version of an equal existing template, else the next
 /// number.
-fn choose_template_version(service: &Service, template: &TaskTemplate) -> u64 {
+pub(crate) fn choose_template_version(service: &Service, template: &TaskTemplate) -> u64 {
     let equal = service.templates.iter().rev().find(|(_, existing)| *existing.spec == *template);
     match equal {
         Some((version, _)) => *version,
@@ -346,7 +345,7 @@ pub(crate) fn set_rollout(id: ServiceId, to: u64, next: RolloutState, message: &
 }
 
 /// Returns the events that give the rollout of a service another state.
-fn derive_rollout_state(
+pub(crate) fn derive_rollout_state(
     state: &State,
     service: &Service,
     rollout: &Rollout,
@@ -354,7 +353,7 @@ fn derive_rollout_state(
     message: &Arc<str>,
 ) -> Vec<Event> {
     if next == RolloutState::RollingBack {
-        return legacy::roll_back(state, service, rollout, message);
+        return replay::rollbacks::roll_back(state, service, rollout, message);
     }
     let rollout = Rollout { state: next, since: state.now(), message: message.clone(), ..rollout.clone() };
     vec![Event::RolloutChanged { id: service.id, rollout }]

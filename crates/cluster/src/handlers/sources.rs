@@ -7,8 +7,7 @@
 //!
 //! Each handler edits a `Draft` of the source, and stores the whole source in one event.
 
-mod deployments;
-mod legacy;
+pub(crate) mod deployments;
 
 use super::{
     rules::{EventsResult, Handler, Rules},
@@ -44,8 +43,8 @@ const MAX_HOST_KEYS: usize = 64;
 const KEPT_DEPLOYMENTS: usize = 20;
 
 /// Copy of a source that a handler edits. `finish` turns it into events.
-struct Draft<'a> {
-    state: &'a State,
+pub(crate) struct Draft<'a> {
+    pub(crate) state: &'a State,
     source: Source,
     /// Events about the deployments whose states have changed.
     deployment_events: Vec<Event>,
@@ -63,7 +62,7 @@ impl<'a> Draft<'a> {
         self.source.version
     }
 
-    fn edit_stack(&mut self, name: &str) -> &mut SourceStack {
+    pub(crate) fn edit_stack(&mut self, name: &str) -> &mut SourceStack {
         Arc::make_mut(self.source.stacks.entry(name.into()).or_default())
     }
 

@@ -19,7 +19,6 @@
 mod data_findings;
 mod first_use;
 mod image_volumes;
-pub(super) mod legacy;
 pub(super) mod preemption;
 pub(super) mod task_moves;
 mod waiting_volumes;
@@ -42,7 +41,7 @@ use std::{
 };
 
 /// Slots in which a command has given a task the desired state `Running`.
-type StartedSlots = BTreeSet<(ServiceId, Slot)>;
+pub(crate) type StartedSlots = BTreeSet<(ServiceId, Slot)>;
 
 /// Creates tasks, except where the slot already has a wanted task with the same template that can stay on its
 /// node. If another task occupies the slot, the new task is only prepared (`Ready`), and started later.
@@ -54,7 +53,7 @@ pub(super) fn derive_creation(state: &State, tasks: &[NewTask]) -> Vec<Event> {
     create_in_slots(state, tasks, is_leaving_node, is_slot_occupied)
 }
 
-fn create_in_slots(
+pub(crate) fn create_in_slots(
     state: &State,
     tasks: &[NewTask],
     is_leaving: fn(&State, &Task) -> bool,
@@ -100,7 +99,7 @@ fn create_in_slots(
     events
 }
 
-fn is_slot_occupied(state: &State, task: &NewTask, started_slots: &StartedSlots) -> bool {
+pub(crate) fn is_slot_occupied(state: &State, task: &NewTask, started_slots: &StartedSlots) -> bool {
     state.find_blocking_task(task.into()).is_some() || started_slots.contains(&(task.service, task.slot))
 }
 
@@ -115,7 +114,7 @@ fn is_leaving_node(state: &State, task: &Task) -> bool {
     node.must_release_tasks() || state.breaks_affinity(task) || breaks_placement_rules(state, task)
 }
 
-fn breaks_placement_rules(state: &State, task: &Task) -> bool {
+pub(crate) fn breaks_placement_rules(state: &State, task: &Task) -> bool {
     let node = task.node.and_then(|node| state.node(node));
     let (Some(node), Some(template)) = (node, state.template_of(task)) else { return false };
     check_placement_rules(Candidate { template, service: task.service, slot: task.slot }, node).is_err()
@@ -325,7 +324,7 @@ pub(crate) fn set_desired(tasks: &[(TaskId, DesiredState)]) -> Handler<'_> {
         .with_events(move |state| derive_desired(state, tasks, try_claim_slot))
 }
 
-fn derive_desired(
+pub(crate) fn derive_desired(
     state: &State,
     tasks: &[(TaskId, DesiredState)],
     try_claim: fn(&State, &Task, &mut StartedSlots) -> bool,

@@ -14,10 +14,9 @@ pub(super) mod backups;
 pub(super) mod copies;
 pub(super) mod csi;
 pub(super) mod deleted;
-pub(super) mod legacy_removal;
 pub(super) mod project_directories;
 pub(super) mod stand_ins;
-pub(super) mod standbys;
+pub(crate) mod standbys;
 pub(super) mod volume_data;
 pub(super) mod volume_holds;
 pub(super) mod volume_moves;
@@ -113,7 +112,7 @@ fn check_no_pending_removal(state: &State, name: &str, spec: &VolumeSpec) -> Res
 }
 
 /// Returns the volume with this name.
-pub(super) fn find_volume<'a>(state: &'a State, name: &str) -> Result<&'a Arc<Volume>, Rejection> {
+pub(crate) fn find_volume<'a>(state: &'a State, name: &str) -> Result<&'a Arc<Volume>, Rejection> {
     state.volume(name).ok_or_else(|| Rejection::missing("volume", name))
 }
 
@@ -142,7 +141,7 @@ pub(crate) fn remove(name: &str, force: bool) -> Handler<'_> {
     })
 }
 
-fn create_in_use_error(name: &str, services: &BTreeSet<ServiceName>) -> Rejection {
+pub(crate) fn create_in_use_error(name: &str, services: &BTreeSet<ServiceName>) -> Rejection {
     Rejection::Precondition(format!("volume {name} is in use by {}", join_service_names(services)))
 }
 
@@ -203,7 +202,7 @@ fn remove_everywhere(state: &State, volume: &Volume, record: VolumeRecord) -> Ve
 
 /// Returns the events that remove the anonymous volumes of a service that is deleted now, except the volumes
 /// that other services use.
-pub(super) fn derive_anonymous_volume_removal(state: &State, service: &Service) -> Vec<Event> {
+pub(crate) fn derive_anonymous_volume_removal(state: &State, service: &Service) -> Vec<Event> {
     let templates = service.templates.values();
     let names: BTreeSet<&str> =
         templates.flat_map(|template| template.spec.container.volume_names()).collect();

@@ -3,12 +3,11 @@
 //! Named volumes, project volumes, image volumes and absolute paths have the same [`DataRecord`]. Its fields
 //! are private, and each transition ignores what does not fit the copy's present state.
 
-mod legacy;
 mod observation;
+mod stored_volume;
 
 use super::{Blob, NoticeKind, RUN_STACK, ServiceName, Slot, VolumeCopy, is_default};
 use crate::ids::{NodeId, TaskId, Timestamp};
-pub(super) use legacy::StoredVolume;
 pub use observation::DataObservation;
 use serde::{Deserialize, Serialize};
 use std::{
@@ -16,6 +15,7 @@ use std::{
     fmt,
     sync::Arc,
 };
+pub(super) use stored_volume::StoredVolume;
 
 /// Largest number of writers in a record.
 pub const MAX_DATA_WRITERS: usize = 64;

@@ -1,6 +1,6 @@
 //! The two parts of a deployment's message.
 
-use super::{Deployment, legacy_messages::split_message};
+use super::{Deployment, stored_texts::split_message};
 use std::fmt;
 
 /// Message of a deployment. Its parts have different readers. `Display` gives both, for those who may read

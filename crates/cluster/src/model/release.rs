@@ -11,7 +11,7 @@
 //!  a release's outcome:   Open --> Good | Superseded | Failed --> RolledBack | Undone
 //! ```
 
-use super::{Commit, Mode, NetworkSpec, ServiceSpec, Stack, VolumeSpec, is_default, legacy};
+use super::{Commit, Mode, NetworkSpec, ServiceSpec, Stack, VolumeSpec, change_record, is_default};
 use crate::ids::{TaskId, Timestamp};
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
@@ -272,7 +272,7 @@ impl Release {
 
     /// Returns whether a user has accepted this rollback.
     fn is_accepted(&self) -> bool {
-        self.acceptance.map_or_else(|| legacy::is_accepted(self), |answer| answer == Acceptance::Given)
+        self.acceptance.map_or_else(|| change_record::is_accepted(self), |answer| answer == Acceptance::Given)
     }
 }
 

@@ -11,9 +11,9 @@ use super::{
     verdict,
 };
 use crate::{
-    handlers::check_automatic_rollback,
     level::Level,
     model::{DesiredState, FailureAction, RolloutState, Service, Task},
+    replay::rollbacks::check_automatic_rollback,
     state::{State, dependency::is_one_shot},
 };
 

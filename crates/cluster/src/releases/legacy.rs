@@ -7,9 +7,10 @@ use super::{
 };
 use crate::{
     command::{Command, Rollback},
-    handlers::{check_automatic_rollback, check_not_a_run},
+    handlers::check_not_a_run,
     level::Level,
     model::{Service, ServiceName},
+    replay::rollbacks::check_automatic_rollback,
     state::{Rejection, State},
 };
 

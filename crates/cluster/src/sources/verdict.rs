@@ -10,7 +10,7 @@
 //! Step 1 only applies in the phase `Applied`. The other phases follow a commit that has changed nothing, or
 //! a rollback, and only wait for step 2.
 
-use super::{availability::list_statuses, legacy};
+use super::{availability::list_statuses, fallback_trials};
 use crate::{
     canary,
     command::{Command, DeploymentStep, SourceChange},
@@ -85,7 +85,7 @@ pub fn judge_trial(
     };
     if trial.phase == TrialPhase::Applied {
         let verdict = match (trial.first_release, state.stack(name)) {
-            (None, _) => legacy::judge_commits(state, source, (name, &**stack), trial, limit),
+            (None, _) => fallback_trials::judge_commits(state, source, (name, &**stack), trial, limit),
             (Some(_), Some(applied)) => read_releases(state, applied, trial, limit),
             // Somebody has removed the stack.
             (Some(_), None) => CommitVerdict::Works,

@@ -23,8 +23,8 @@ use super::{
     arbiter::choose_arbiter_step,
     failover::{LostStores, check_room, find_failover_obstacle, find_max_age, is_loss_allowed},
     grouping::{awaits_other_choice, regroup},
-    legacy::{BAD_COPY, mentions_bad_copy},
     limits::loses_quorum,
+    stored_texts::{BAD_COPY, mentions_bad_copy},
     users::{list_unfenced_starts, list_unfenced_tasks, select_stoppable},
 };
 use crate::{

@@ -36,12 +36,12 @@ enum EndCause {
 
 /// Records by kind and name, with an index.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct AccessRecords {
+pub(crate) struct AccessRecords {
     pub(super) records: OrdMap<(AccessKind, Arc<str>), Arc<AccessRecord>>,
     /// Accounts by their ids.
     pub(super) accounts: OrdMap<Arc<str>, Arc<AccessRecord>>,
     /// Removed accounts, oldest first.
-    pub(super) removed: Vector<Arc<RemovedAccount>>,
+    pub(crate) removed: Vector<Arc<RemovedAccount>>,
 }
 
 impl AccessRecords {

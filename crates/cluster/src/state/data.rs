@@ -253,7 +253,7 @@ impl State {
 
     /// Changes a record, and keeps the index of its writers. An unknown volume is ignored. The record of a
     /// path exists as long as it says something.
-    pub(super) fn change_data(&mut self, id: &DataId, edit: impl FnOnce(&mut DataRecord)) {
+    pub(crate) fn change_data(&mut self, id: &DataId, edit: impl FnOnce(&mut DataRecord)) {
         let before = self.list_writing_stacks(id);
         match id {
             DataId::Volume(name) => {

@@ -7,11 +7,11 @@
 
 use super::{
     ReconcileQueue, State, access::Accounts, audit::Audit, certificates::Certificates, cluster::Cluster,
-    directories::Directories, files::Files, history::Content, legacy::events::AtLevel, networks::Networks,
-    nodes::Nodes, proxy::Proxies, registries::Registries, services::events::Services, tasks::events::Tasks,
+    directories::Directories, files::Files, history::Content, networks::Networks, nodes::Nodes,
+    proxy::Proxies, registries::Registries, services::events::Services, tasks::events::Tasks,
     volumes::events::Volumes,
 };
-use crate::event::Event;
+use crate::{event::Event, replay::applied_events::AtLevel};
 use imbl::OrdMap;
 use std::sync::Arc;
 
@@ -68,7 +68,7 @@ pub fn apply(state: &mut State, event: &Event) {
 }
 
 /// Changes the value of `key`, if there is one.
-pub(super) fn change<K: Ord + Clone, V: Clone>(
+pub(crate) fn change<K: Ord + Clone, V: Clone>(
     map: &mut OrdMap<K, Arc<V>>,
     key: &K,
     edit: impl FnOnce(&mut V),
@@ -80,7 +80,7 @@ pub(super) fn change<K: Ord + Clone, V: Clone>(
 
 /// Returns a mutable reference to the value of `key`. Clones the value first if other copies of the state
 /// share it.
-pub(super) fn get_mut<'a, K: Ord + Clone, V: Clone>(
+pub(crate) fn get_mut<'a, K: Ord + Clone, V: Clone>(
     map: &'a mut OrdMap<K, Arc<V>>,
     key: &K,
 ) -> Option<&'a mut V> {

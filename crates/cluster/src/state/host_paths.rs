@@ -62,7 +62,7 @@ impl State {
 
     /// Makes the record of a path say whether slots use it on `node`. A path with placeholders has a record
     /// for each of its values, which only gets writers.
-    pub(super) fn update_path_home(&mut self, key: &DirectoryKey, node: NodeId) {
+    pub(crate) fn update_path_home(&mut self, key: &DirectoryKey, node: NodeId) {
         if has_placeholder(&key.source) || !key.source.starts_with('/') {
             return;
         }

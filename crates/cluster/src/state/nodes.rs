@@ -205,7 +205,7 @@ pub(super) fn restore(state: &mut State, node: Arc<Node>) {
 }
 
 /// Returns the record of a change of `trouble`, the agent's reason why its node can take no new tasks.
-pub(super) fn describe_trouble(node: &Node, description: &crate::model::NodeDescription) -> Option<Content> {
+pub(crate) fn describe_trouble(node: &Node, description: &crate::model::NodeDescription) -> Option<Content> {
     if node.description.trouble == description.trouble {
         return None;
     }

@@ -5,6 +5,7 @@ use super::{State, history::Content};
 use crate::{
     ids::{ControllerId, Timestamp},
     model::{Controller, NodeState},
+    replay,
 };
 use std::sync::Arc;
 
@@ -85,7 +86,7 @@ impl State {
         self.history.push(self.now, Content::new("cluster", cluster, action, message));
         let id = controller.id;
         self.controllers = [(id, controller)].into_iter().collect();
-        super::legacy::recovery::undo_newer_steps(self, &before, first_new_id);
+        replay::recovery::undo_newer_steps(self, &before, first_new_id);
         Some(id)
     }
 

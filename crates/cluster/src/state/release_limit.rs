@@ -46,7 +46,7 @@ fn is_open(release: &Release) -> bool {
 
 /// Returns whether the later releases can do without the oldest one. An open release can only be rolled back
 /// while it is listed, and is not the oldest.
-pub(super) fn is_oldest_dispensable(releases: &[Arc<Release>]) -> bool {
+pub(crate) fn is_oldest_dispensable(releases: &[Arc<Release>]) -> bool {
     releases.len() > KEPT_RELEASES
         && !releases.iter().take(2).any(|oldest| is_open(oldest))
         && releases.iter().skip(1).any(|later| later.outcome == ReleaseOutcome::Good)

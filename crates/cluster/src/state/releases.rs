@@ -4,7 +4,7 @@ use super::{
     ReconcileQueue, State,
     domain::{Domain, change, get_mut},
     history::Content,
-    legacy, release_limit,
+    release_limit,
 };
 use crate::{
     command::ProgressReport,
@@ -14,6 +14,7 @@ use crate::{
         Acceptance, Progress, Release, ReleaseOrigin, ReleaseOutcome, RestorePoint, Service, ServiceChange,
         ServiceName, ServiceSpec, Stack, Task,
     },
+    replay,
 };
 use std::sync::Arc;
 
@@ -35,7 +36,7 @@ impl State {
         };
         let stored = self.find_rollback_release(service).and_then(|release| release.acceptance);
         stored.map_or_else(
-            || legacy::acceptance::is_awaited(self, service, rollout),
+            || replay::acceptance::is_awaited(self, service, rollout),
             |answer| answer == Acceptance::Awaited,
         )
     }

@@ -82,7 +82,7 @@ impl Reply {
 
 /// Stored responses, oldest first.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct StoredResponses {
+pub(crate) struct StoredResponses {
     responses: OrdMap<RequestId, (Timestamp, Outcome)>,
     order: Vector<RequestId>,
 }
@@ -105,7 +105,7 @@ impl StoredResponses {
         self.delete_expired(now, ALWAYS_KEPT_RESPONSES);
     }
 
-    pub(super) fn delete_expired(&mut self, now: Timestamp, always_kept: usize) {
+    pub(crate) fn delete_expired(&mut self, now: Timestamp, always_kept: usize) {
         while let Some(oldest) = self.order.front() {
             let is_old = || {
                 self.responses.get(oldest).is_none_or(|(at, _)| now.duration_since(*at) > RESPONSE_LIFETIME)

@@ -8,7 +8,7 @@
 
 pub(crate) mod baseline;
 pub(crate) mod canaries;
-pub(super) mod events;
+pub(crate) mod events;
 pub(crate) mod failed_task;
 pub(super) mod image_updates;
 mod run_queue;

@@ -19,10 +19,10 @@ use std::sync::Arc;
 #[derive(Clone, Copy, Debug)]
 pub struct SlotClaim {
     /// Id of the task; `None` if it has not been created.
-    pub(super) id: Option<TaskId>,
+    pub(crate) id: Option<TaskId>,
     service: ServiceId,
-    pub(super) slot: Slot,
-    pub(super) template_version: u64,
+    pub(crate) slot: Slot,
+    pub(crate) template_version: u64,
     /// Node of the task; `None` if the scheduler has not chosen one yet.
     node: Option<NodeId>,
 }
@@ -104,7 +104,7 @@ impl State {
     }
 
     /// Returns a task of a `removed` service that may still write to the data of `claim`.
-    pub(super) fn find_remaining_writer(&self, removed: &Service, claim: &SlotClaim) -> Option<&Arc<Task>> {
+    pub(crate) fn find_remaining_writer(&self, removed: &Service, claim: &SlotClaim) -> Option<&Arc<Task>> {
         self.tasks_of(removed.id).find(|task| {
             removed.writes_data(task.template_version)
                 && !task.is_final()
@@ -120,7 +120,7 @@ impl State {
     }
 
     /// Returns whether `task` prevents the task of `claim`, which has the same slot, from running.
-    pub(super) fn blocks(&self, service: &Service, task: &Task, claim: &SlotClaim) -> bool {
+    pub(crate) fn blocks(&self, service: &Service, task: &Task, claim: &SlotClaim) -> bool {
         let has_ended = task.is_final() && !planted_bugs::is_active(Bug::TaskAwaitedInVain);
         // A task with the desired state `Ready` is only prepared, and does not start before that state
         // changes.
@@ -167,7 +167,7 @@ impl State {
     }
 
     /// Returns whether a node is down or has left.
-    pub(super) fn is_down(&self, node: NodeId) -> bool {
+    pub(crate) fn is_down(&self, node: NodeId) -> bool {
         self.node(node).is_none_or(|node| node.status.state == NodeState::Down)
     }
 }

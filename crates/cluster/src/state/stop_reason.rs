@@ -51,14 +51,14 @@ impl State {
     }
 
     /// Returns which change of its service or of its volumes stops a task, if there is one.
-    pub(super) fn find_replacement_reason(&self, service: &Service, task: &Task) -> Option<StopReason> {
+    pub(crate) fn find_replacement_reason(&self, service: &Service, task: &Task) -> Option<StopReason> {
         self.find_change(service, task)
             .or_else(|| self.is_volume_leaving(task).then_some(StopReason::VolumeMoved))
             .or_else(|| self.is_volume_held(task).then_some(StopReason::VolumeHeld))
     }
 
     /// Returns why a task stops although its service, its node and its volumes give no reason.
-    pub(super) fn find_slot_reason(&self, task: &Task, desired: DesiredState) -> StopReason {
+    pub(crate) fn find_slot_reason(&self, task: &Task, desired: DesiredState) -> StopReason {
         // Only tasks that need no successor are removed together with their slot.
         if desired == DesiredState::Remove && matches!(task.slot, Slot::Replica(_)) {
             return StopReason::ScaledDown;

@@ -1,6 +1,6 @@
 //! Applies the events about tasks (`events`), and rebuilds their indexes from a snapshot.
 
-pub(super) mod events;
+pub(crate) mod events;
 mod network_changes;
 pub(crate) mod standalone;
 

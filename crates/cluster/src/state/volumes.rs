@@ -3,7 +3,7 @@
 pub(super) mod copies;
 pub(super) mod deleted;
 pub(super) mod events;
-pub(super) mod identities;
+pub(crate) mod identities;
 mod image_volumes;
 mod project_directories;
 mod stand_ins;

@@ -33,7 +33,7 @@ pub(crate) fn set_private_ranges(ranges: &[AddressRange]) -> Handler<'_> {
 
 /// Returns the events that make `ranges` the only private ones. Each pair that sends plain packets in
 /// `state`, and is outside of these ranges, continues with that until its encrypted tunnel works.
-pub(in crate::handlers) fn derive_range_change(state: &State, mut ranges: Vec<AddressRange>) -> Vec<Event> {
+pub(crate) fn derive_range_change(state: &State, mut ranges: Vec<AddressRange>) -> Vec<Event> {
     // A range sorts before the ranges that it contains.
     ranges.sort_unstable();
     ranges.dedup_by(|later, earlier| earlier.contains(later.first()));

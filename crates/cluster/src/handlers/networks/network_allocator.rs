@@ -11,7 +11,7 @@
 
 use super::{
     address_pool::AddressPool, check_attachable, check_name, derive_network_removal,
-    derive_undeclared_network, legacy_addresses,
+    derive_undeclared_network,
 };
 use crate::{
     event::Event,
@@ -24,6 +24,7 @@ use crate::{
         NetworkUse, RUN_STACK, ServiceName, ServiceSpec, StackSpec, Subnet,
         local_name::{creating_node, may_join},
     },
+    replay,
     state::{Rejection, RejectionKind, State, complete_advice, networks},
 };
 use imbl::OrdMap;
@@ -506,7 +507,7 @@ impl<'a> NetworkAllocator<'a> {
                  ipv4_address and use the service's name, or give the network driver: bridge"
             )));
         }
-        legacy_addresses::check_bridge_address(service, name, network, address)
+        replay::addresses::check_bridge_address(service, name, network, address)
     }
 }
 

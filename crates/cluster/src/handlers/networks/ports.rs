@@ -1,8 +1,8 @@
 //! Assigns the numbers of the ports that services publish on every node.
 
-use super::legacy_ports;
 use crate::{
     model::{ContainerSpec, Port, PortMode, PortRange, ServiceName},
+    replay,
     state::{Rejection, State, networks::ports::list_port_numbers},
 };
 use std::collections::BTreeSet;
@@ -14,10 +14,10 @@ const DYNAMIC_PORTS: PortRange = PortRange { first: 30_000, last: 32_767 };
 const DYNAMIC_CONTAINER_PORTS: PortRange = PortRange { first: 30_000, last: 60_999 };
 
 /// Numbers that a port does not get, unless the user has chosen them or a range that contains them.
-pub(super) struct AvoidedNumbers<'a> {
-    pub(super) as_new: &'a [u16],
+pub(crate) struct AvoidedNumbers<'a> {
+    pub(crate) as_new: &'a [u16],
     /// Such a port needs no permit, so it must not inherit the number that an admin's spec had either.
-    pub(super) as_old: &'a [u16],
+    pub(crate) as_old: &'a [u16],
 }
 
 /// Assigns numbers to ports that are published on every node, if the user did not choose them. A service
@@ -29,8 +29,10 @@ pub(crate) fn assign_numbers<'a>(
     // Whoever has a port of the proxies gets the requests for all routes.
     let options = &state.proxy_settings().options;
     let of_proxies = [options.http_port, options.https_port];
-    let avoided =
-        legacy_ports::lower(AvoidedNumbers { as_new: &of_proxies, as_old: &of_proxies }, state.level());
+    let avoided = replay::port_numbers::lower(
+        AvoidedNumbers { as_new: &of_proxies, as_old: &of_proxies },
+        state.level(),
+    );
     let mut used_numbers = BTreeSet::new();
     let mut unassigned = Vec::new();
     // First, each service gets its old numbers again.

@@ -15,32 +15,32 @@ use crate::{
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Names of services within their stack.
-pub(super) type Names<'a> = BTreeSet<&'a str>;
+pub(crate) type Names<'a> = BTreeSet<&'a str>;
 
 /// The services of a stack.
-pub(super) struct Graph<'a> {
+pub(crate) struct Graph<'a> {
     state: &'a State,
     pub(super) services: BTreeMap<&'a str, &'a Service>,
 }
 
 impl<'a> Graph<'a> {
-    pub(super) fn new(state: &'a State, stack: &str) -> Self {
+    pub(crate) fn new(state: &'a State, stack: &str) -> Self {
         let declared = state.services_of(stack).filter(|service| !service.is_run());
         Graph { state, services: declared.map(|service| (&*service.name.service, &**service)).collect() }
     }
 
     /// Returns the services with these names.
-    pub(super) fn list(&self, names: &Names<'_>) -> Vec<&'a Service> {
+    pub(crate) fn list(&self, names: &Names<'_>) -> Vec<&'a Service> {
         names.iter().filter_map(|name| self.services.get(*name).copied()).collect()
     }
 
     /// Returns the names of the services that meet a condition.
-    pub(super) fn select(&self, is_selected: impl Fn(&'a Service) -> bool) -> Names<'a> {
+    pub(crate) fn select(&self, is_selected: impl Fn(&'a Service) -> bool) -> Names<'a> {
         self.services.iter().filter(|(_, service)| is_selected(service)).map(|(name, _)| *name).collect()
     }
 
     /// Returns `names` with all that they depend on.
-    pub(super) fn add_dependencies(&self, names: &Names<'a>) -> Names<'a> {
+    pub(crate) fn add_dependencies(&self, names: &Names<'a>) -> Names<'a> {
         self.follow(names, |service| service.spec.depends_on.keys().map(String::as_str).collect())
     }
 
@@ -69,7 +69,7 @@ impl<'a> Graph<'a> {
     ///
     /// Many files leave out `depends_on`. So it also has the services in the same networks that serve no
     /// client, such as workers. The others may be applications of their own, and get no outage.
-    pub(super) fn find_application(&self, renewed: &Names<'a>, data: &BTreeSet<DataId>) -> Names<'a> {
+    pub(crate) fn find_application(&self, renewed: &Names<'a>, data: &BTreeSet<DataId>) -> Names<'a> {
         let mut core = self.select(|service| mounts_any(self.state, service, data));
         core.extend(renewed);
         let mut members = self.add_dependencies(renewed);

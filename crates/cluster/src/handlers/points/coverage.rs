@@ -18,21 +18,21 @@ pub const MAX_PROJECT_PATH_BYTES: u64 = 100 << 30;
 
 /// Data of some services.
 #[derive(Default)]
-pub(super) struct Coverage {
-    pub(super) data: Vec<PointData>,
-    pub(super) gaps: Vec<(DataId, Gap)>,
+pub(crate) struct Coverage {
+    pub(crate) data: Vec<PointData>,
+    pub(crate) gaps: Vec<(DataId, Gap)>,
     /// Data that may be written, whether it is covered or not.
-    pub(super) written: BTreeSet<DataId>,
+    pub(crate) written: BTreeSet<DataId>,
 }
 
 impl Coverage {
     /// Returns all data, whether it is covered or not.
-    pub(super) fn list_all(&self) -> BTreeSet<DataId> {
+    pub(crate) fn list_all(&self) -> BTreeSet<DataId> {
         self.data.iter().map(|entry| &entry.data).chain(&self.written).cloned().collect()
     }
 
     /// Returns whether any written data is covered.
-    pub(super) fn has_written_data(&self) -> bool {
+    pub(crate) fn has_written_data(&self) -> bool {
         self.data.iter().any(|entry| self.written.contains(&entry.data))
     }
 
@@ -72,7 +72,7 @@ pub(super) fn read_wish(spec: &ServiceSpec) -> Option<bool> {
 /// Returns the data that services can write, with their present spec or with the earlier one that follows
 /// each. Data that nothing has written is included where that is possible, because a migration may write it.
 /// `locate` returns the nodes that have some data; none if the services have never had it.
-pub(super) fn find_coverage<'a>(
+pub(crate) fn find_coverage<'a>(
     state: &State,
     services: impl Iterator<Item = (&'a Service, Option<&'a ServiceSpec>)>,
     locate: impl Fn(&DataId) -> Result<BTreeSet<NodeId>, Gap>,
@@ -150,7 +150,7 @@ pub(super) fn list_own_nodes(state: &State, stack: &Stack, data: &DataId) -> Res
 }
 
 /// Returns the nodes on which tasks of any stack have used the data.
-pub(super) fn list_nodes(state: &State, data: &DataId) -> Result<BTreeSet<NodeId>, Gap> {
+pub(crate) fn list_nodes(state: &State, data: &DataId) -> Result<BTreeSet<NodeId>, Gap> {
     if let DataId::Volume(name) = data
         && let Some(volume) = state.volume(name)
         && (volume.is_shared() || !can_copy_volume(&volume.spec.driver, &volume.spec.options))

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// What a stack was before some releases.
 #[derive(Default)]
-pub(super) struct Predecessors<'a> {
+pub(crate) struct Predecessors<'a> {
     /// Specs of its services, by their programs.
     specs: BTreeMap<&'a str, Vec<&'a ServiceSpec>>,
     /// Spec of the service that an earlier release has removed last, by its program.
@@ -31,7 +31,7 @@ fn get_program(spec: &ServiceSpec) -> &str {
 
 impl<'a> Predecessors<'a> {
     /// `stack` and `state` have the releases, which begin with the number `first`.
-    pub(super) fn find(state: &'a State, stack: &'a Stack, first: u64) -> Self {
+    pub(crate) fn find(state: &'a State, stack: &'a Stack, first: u64) -> Self {
         let mut found = Predecessors::default();
         let mut earlier: BTreeMap<&'a str, Option<&'a ServiceSpec>> = BTreeMap::new();
         for release in &stack.releases {

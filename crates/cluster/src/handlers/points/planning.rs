@@ -5,7 +5,6 @@ use super::{
         Graph, Names, can_run, find_lost_task, find_other_writer, is_entry, is_server, mounts_any,
     },
     coverage::{Coverage, find_coverage, is_host_path, list_own_nodes, read_wish},
-    legacy,
     newcomers::{Predecessors, gains_data_of_other_image},
     reach::Reach,
 };
@@ -16,6 +15,7 @@ use crate::{
         RUN_IMAGE_LABEL, Release, ReleaseOrigin, ReleaseOutcome, RestorePoint, RestoredPoint, ReturnObstacle,
         Service, ServiceName, ServiceSpec, Stack, has_same_digest,
     },
+    replay,
     state::State,
 };
 use std::collections::BTreeSet;
@@ -30,7 +30,7 @@ pub(super) fn may_change_image(state: &State, stack: &str, events: &[Event]) -> 
         })
     });
     let has_new_service = events.iter().any(|event| matches!(event, Event::ServiceCreated { .. }));
-    is_updated || (has_new_service && !legacy::ignores_new_stack(state, stack))
+    is_updated || (has_new_service && !replay::points::ignores_new_stack(state, stack))
 }
 
 /// Returns whether the change of an existing service lets another image start on data.
@@ -46,7 +46,7 @@ fn requests_point(state: &State, earlier: &ServiceSpec, wanted: &ServiceSpec) ->
     request.is_some()
         && request != earlier.labels.get(RUN_IMAGE_LABEL)
         && read_wish(wanted) != Some(false)
-        && !legacy::is_old(state)
+        && !replay::points::is_old(state)
 }
 
 /// Returns whether the image of `wanted` asks for a point after that of `earlier`.
@@ -57,34 +57,34 @@ pub(super) fn needs_point(state: &State, earlier: &ServiceSpec, wanted: &Service
 /// Returns whether a spec that follows the image `old` asks for a point.
 pub(super) fn asks_for_point(state: &State, old: &str, wanted: &ServiceSpec) -> bool {
     let new: &str = &wanted.template.container.image;
-    let is_wanted = read_wish(wanted).unwrap_or_else(|| !legacy::exempts_build(state, old, wanted));
+    let is_wanted = read_wish(wanted).unwrap_or_else(|| !replay::points::exempts_build(state, old, wanted));
     old != new && !has_same_digest(old, new) && is_wanted
 }
 
 /// Returns whether the image of `wanted` is the project's next build after the image `old`.
-pub(super) fn is_next_build(old: &str, wanted: &ServiceSpec) -> bool {
+pub(crate) fn is_next_build(old: &str, wanted: &ServiceSpec) -> bool {
     let new: &str = &wanted.template.container.image;
     wanted.rollback_hints.is_built && ImageParts::split(old).repository == ImageParts::split(new).repository
 }
 
 /// New release, whose point is to be planned.
 #[derive(Clone, Copy)]
-pub(super) struct Plan<'a> {
+pub(crate) struct Plan<'a> {
     /// State before the release.
-    pub(super) before: &'a State,
+    pub(crate) before: &'a State,
     /// State with the release.
-    pub(super) state: &'a State,
-    pub(super) stack: &'a Stack,
+    pub(crate) state: &'a State,
+    pub(crate) stack: &'a Stack,
     pub(super) release: &'a Release,
     /// Point for which the previous release was still waiting.
     pub(super) inherited: Option<&'a RestorePoint>,
     /// Number of the first release that the data has not seen.
-    pub(super) first: u64,
+    pub(crate) first: u64,
 }
 
 impl<'a> Plan<'a> {
     /// Returns the spec of a service that fits the present data; `None` for a new service.
-    pub(super) fn find_earlier(self, service: &'a Service) -> Option<&'a ServiceSpec> {
+    pub(crate) fn find_earlier(self, service: &'a Service) -> Option<&'a ServiceSpec> {
         let changes = self.stack.list_changes(&service.name.service);
         match changes.take_while(|(release, _)| release.number >= self.first).last() {
             Some((_, change)) => change.before.as_deref(),
@@ -100,11 +100,11 @@ impl<'a> Plan<'a> {
     fn is_only_restarted(self, service: &'a Service) -> bool {
         let wanted = &service.spec.template;
         self.find_earlier(service).is_some_and(|earlier| earlier.template.has_same_settings(wanted))
-            && !legacy::is_old(self.state)
+            && !replay::points::is_old(self.state)
     }
 
     /// Returns the services that bring another image.
-    pub(super) fn find_renewed(self, graph: &Graph<'a>, predecessors: &Predecessors<'_>) -> Names<'a> {
+    pub(crate) fn find_renewed(self, graph: &Graph<'a>, predecessors: &Predecessors<'_>) -> Names<'a> {
         let mut renewed = graph.select(|service| match self.find_earlier(service) {
             Some(earlier) => is_renewed(self.state, &service.name, earlier, &service.spec),
             None => predecessors.brings_other_image(self.state, service),
@@ -127,7 +127,7 @@ impl<'a> Plan<'a> {
     }
 
     /// Returns the point of a release that is no return.
-    pub(super) fn plan_update(self, is_declined: bool) -> Option<RestorePoint> {
+    pub(crate) fn plan_update(self, is_declined: bool) -> Option<RestorePoint> {
         let graph = Graph::new(self.state, &self.stack.name);
         let predecessors = Predecessors::find(self.state, self.stack, self.first);
         let renewed = self.find_renewed(&graph, &predecessors);
@@ -187,7 +187,7 @@ impl<'a> Plan<'a> {
     }
 
     /// Returns a point that the release goes without.
-    pub(super) fn skip(self, gaps: Vec<(DataId, Gap)>, affected: Option<BTreeSet<DataId>>) -> RestorePoint {
+    pub(crate) fn skip(self, gaps: Vec<(DataId, Gap)>, affected: Option<BTreeSet<DataId>>) -> RestorePoint {
         RestorePoint { step: PointStep::Skipped, gaps, affected, ..self.create_point() }
     }
 
@@ -219,7 +219,7 @@ impl<'a> Plan<'a> {
 
     /// Decides whether the data of an update's point can return by itself. `undeclared` is the obstacle that
     /// services outside of `depends_on` cause.
-    pub(super) fn decide_on_return(
+    pub(crate) fn decide_on_return(
         self,
         graph: &Graph<'a>,
         predecessors: &Predecessors<'_>,
@@ -279,7 +279,7 @@ impl<'a> Plan<'a> {
         Some(RestorePoint {
             data: scope.data.iter().map(|entry| PointData { size_limit: None, ..(*entry).clone() }).collect(),
             gaps: earlier.gaps.clone(),
-            affected: legacy::lower_affected(self.state, data),
+            affected: replay::points::lower_affected(self.state, data),
             is_quiet: true,
             restores: Some(restores),
             ..self.assign_roles(&graph, &members, &Names::new())
@@ -295,7 +295,7 @@ impl<'a> Plan<'a> {
 
     /// Returns a point that has the `members` of the application. The `databases` go on running like those in
     /// `depends_on`.
-    pub(super) fn assign_roles(
+    pub(crate) fn assign_roles(
         self,
         graph: &Graph<'a>,
         members: &Names<'a>,

@@ -2,11 +2,11 @@
 //!
 //! A rollback returns each service to its `Baseline`.
 
-use super::legacy_reverts;
 use crate::{
     event::Event,
     level::Level,
     model::{Baseline, Service, ServiceChange, Stack, StackSpec},
+    replay,
     state::{State, services::baseline::LastChanges},
 };
 use std::{collections::BTreeSet, sync::Arc};
@@ -60,7 +60,7 @@ pub(crate) fn accept_rollbacks(state: &State, spec: &StackSpec, events: &[Event]
 /// version that it has completed before, as in any other rollback.
 pub(super) fn derive_skipped_runs(state: &State, stack: &str, events: &[Event]) -> Vec<Event> {
     if state.level() < Level::RELEASE_BASELINES {
-        return legacy_reverts::skip_reverted_jobs(state, events);
+        return replay::reverts::skip_reverted_jobs(state, events);
     }
     let Some(stack) = state.stack(stack) else { return Vec::new() };
     let mut abandoned = BTreeSet::new();

@@ -30,7 +30,7 @@
 //! `Superseded` at once if it is `Preparing` or `Waiting`. A deployment that is `Deploying` continues until
 //! the new commit is applied. Below feature level 7, `Fail` leads directly to `RolledBack`.
 
-use super::{Draft, legacy, redact_command};
+use super::{Draft, redact_command};
 use crate::{
     access::{Action, User},
     command::{Command, DeploymentStep, Preparation},
@@ -44,6 +44,7 @@ use crate::{
         AuditEntry, Deployment, DeploymentState, Release, ReleaseOrigin, ReleaseOutcome, ServiceSpecs,
         Source, SourceStack, Trial, TrialPhase,
     },
+    replay,
     state::{Rejection, State, apply},
 };
 use std::sync::Arc;
@@ -198,7 +199,7 @@ pub(super) fn advance<'a>(name: &'a str, number: u64, step: &'a DeploymentStep) 
                 if stack.trial.as_ref().is_some_and(|trial| trial.first_release.is_some()) {
                     end_failed_trial(&mut draft, name, &mut updated, *returns_from);
                 } else {
-                    events = legacy::end_failed_trial(&mut draft, name, &mut updated, *returns_from)?;
+                    events = replay::trials::end_failed_trial(&mut draft, name, &mut updated, *returns_from)?;
                 }
             }
             DeploymentStep::Conclude { outage } => {
@@ -238,7 +239,7 @@ fn find_deployment_for_step<'a>(
 }
 
 /// Returns a trial that only waits until the stack runs.
-pub(super) fn begin_watch(state: &State, phase: TrialPhase) -> Trial {
+pub(crate) fn begin_watch(state: &State, phase: TrialPhase) -> Trial {
     Trial { since: state.now(), fallback: None, earlier_services: None, phase, first_release: None }
 }
 
@@ -269,7 +270,7 @@ fn record_preparation(deployment: &mut Deployment, prepared: &Preparation, state
         Deployment { commit, state, changes, warnings, fingerprint, builds, ..std::mem::take(deployment) };
 }
 
-pub(super) fn refuse_outdated(name: &str) -> Rejection {
+pub(crate) fn refuse_outdated(name: &str) -> Rejection {
     Rejection::Conflict(format!("the deployment of stack {name} has changed in the meantime"))
 }
 
@@ -292,7 +293,7 @@ fn begin_trial(draft: &mut Draft<'_>, name: &str, stack: &SourceStack, command: 
     // If the previous commit is not known to work, a failure takes both back.
     let open = stack.trial.as_ref().filter(|trial| trial.phase == TrialPhase::Applied);
     let trial = if state.level() < Level::RELEASES {
-        open.cloned().unwrap_or_else(|| legacy::create_trial(state, name, stack))
+        open.cloned().unwrap_or_else(|| replay::trials::create_trial(state, name, stack))
     } else {
         let continued = open.filter(|trial| can_continue(state, name, trial));
         continued.cloned().unwrap_or_else(|| create_trial(state, name, stack, command))

@@ -55,7 +55,7 @@ pub(crate) fn change(change: &StandbyChange) -> Handler<'_> {
     })
 }
 
-pub(in crate::handlers) fn create_conflict() -> Rejection {
+pub(crate) fn create_conflict() -> Rejection {
     Rejection::Conflict("the standby has changed meanwhile".to_owned())
 }
 

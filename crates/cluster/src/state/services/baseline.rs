@@ -42,7 +42,7 @@ impl State {
     #[must_use]
     pub fn find_last_changes(&self, service: &Service) -> LastChanges {
         if self.level < Level::RELEASE_BASELINES {
-            return service.change.to_last_changes();
+            return LastChanges::from(&service.change);
         }
         // A run is in no release, but its stack may have a service of the same name.
         let Some(stack) = self.stack(&service.name.stack).filter(|_| !service.is_run()) else {

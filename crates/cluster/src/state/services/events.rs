@@ -10,11 +10,11 @@ use crate::{
         TemplateVersion, VolumeSpec,
     },
     planted_bugs::{self, Bug},
+    replay::change_records,
     state::{
         ReconcileQueue, State,
         domain::{Domain, advance_next_id, change, get_mut},
         history::Content,
-        legacy::change_records,
         projects, route_labels,
         tasks::standalone,
     },
@@ -388,7 +388,7 @@ fn change_schedule(service: &mut Service, spec: &ServiceSpec, now: Timestamp) {
 
 /// Gives a service a new spec, whose tasks should run the template version `to` instead of `from`. `rollout`
 /// is `None` if the version stays the same.
-pub(in crate::state) fn apply_update(
+pub(crate) fn apply_update(
     state: &mut State,
     id: ServiceId,
     spec: &Arc<ServiceSpec>,
@@ -506,7 +506,7 @@ fn find_replaced_version(state: &State, service: &Service, to: u64, kind: Option
 
 impl State {
     /// Records the images of which nobody has said whether their digests are from a file or from a client.
-    pub(in crate::state) fn record_images_before_pins(&mut self) {
+    pub(crate) fn record_images_before_pins(&mut self) {
         let declared = self.services().filter(|service| !service.is_run());
         let with_digest = declared.filter(|service| service.spec.template.container.image.contains('@'));
         for id in Vec::from_iter(with_digest.map(|service| service.id)) {
@@ -517,7 +517,7 @@ impl State {
     }
 
     /// Keeps the ports of databases open that an earlier version has published.
-    pub(in crate::state) fn record_inherited_ports(&mut self) {
+    pub(crate) fn record_inherited_ports(&mut self) {
         if planted_bugs::is_active(Bug::OpenPortsForgotten) {
             return;
         }

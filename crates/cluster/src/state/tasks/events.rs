@@ -372,12 +372,7 @@ fn set_desired_state(state: &mut State, id: TaskId, desired: DesiredState) {
 
 /// Returns `Task::restarts` for a task that is created now: the number of consecutive restarts in its slot
 /// with the same template version.
-pub(in crate::state) fn count_restarts(
-    state: &State,
-    service: ServiceId,
-    slot: Slot,
-    template_version: u64,
-) -> u32 {
+pub(crate) fn count_restarts(state: &State, service: ServiceId, slot: Slot, template_version: u64) -> u32 {
     let ended_by_itself = |task: &&Arc<Task>| {
         let ended =
             matches!(task.status.state, TaskState::Complete | TaskState::Failed | TaskState::Rejected);
@@ -498,7 +493,7 @@ fn find_placed_task(state: &State, id: TaskId) -> Option<(Arc<Task>, NodeId, Arc
 }
 
 /// Returns the record of a task whose node is down.
-pub(in crate::state) fn describe_loss(state: &State, id: TaskId, stays_unreplaced: bool) -> Content {
+pub(crate) fn describe_loss(state: &State, id: TaskId, stays_unreplaced: bool) -> Content {
     let task = state.task(id);
     let name = task.map_or_else(String::new, |task| state.task_name(task));
     let node = task.and_then(|task| state.node(task.node?)).map_or("", |node| node.name.as_str());

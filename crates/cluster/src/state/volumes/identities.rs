@@ -11,7 +11,7 @@ use std::sync::Arc;
 impl State {
     /// Returns the id for a volume that is created `at` this time: the first unused millisecond from then on.
     /// So a state that is restored from a backup does not repeat the ids of volumes that it lacks.
-    pub(in crate::state) fn take_volume_id(&mut self, at: Timestamp) -> VolumeId {
+    pub(crate) fn take_volume_id(&mut self, at: Timestamp) -> VolumeId {
         let id = VolumeId(self.last_volume_id.map_or(0, |last| last.0.saturating_add(1)).max(at.0));
         self.last_volume_id = Some(id);
         id
@@ -60,7 +60,7 @@ pub(super) fn end_points(state: &mut State, name: &str, node: NodeId) {
 }
 
 /// Gives each part of each point the volume that `choose` returns. That gets the name of the point's stack.
-pub(in crate::state) fn set_point_volumes(
+pub(crate) fn set_point_volumes(
     state: &mut State,
     choose: impl Fn(&State, &str, &RestorePoint, &PointData) -> Option<VolumeId>,
 ) {

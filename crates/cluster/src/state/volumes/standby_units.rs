@@ -17,10 +17,8 @@ use crate::{
         Availability, CopyRole, DirectoryEvidence, Node, NodeState, Service, Slot, Standby, StandbyChange,
         StandbyPhase, StandbyStep, TRUST_LABEL, Volume, VolumeCopy, expand::has_placeholder,
     },
-    state::{
-        Candidate, Rejection, RejectionKind, State, check_placement_rules,
-        legacy::wording::describe_standby_kernel,
-    },
+    replay::wording::describe_standby_kernel,
+    state::{Candidate, Rejection, RejectionKind, State, check_placement_rules},
 };
 use std::collections::BTreeMap;
 

@@ -58,7 +58,8 @@ impl Baselines {
             let Some(record) = self.records.get(&id).filter(|_| self.compared.contains_key(&id)) else {
                 continue;
             };
-            let (derived, mut recorded) = (state.find_last_changes(service), record.to_last_changes());
+            let (derived, mut recorded) =
+                (state.find_last_changes(service), wharf_cluster::LastChanges::from(record));
             // A release that was merged into its successor has that number now.
             recorded.releases = recorded.releases.map(|range| {
                 let listed = state.stack(&service.name.stack).into_iter().flat_map(|stack| &stack.releases);

@@ -3,13 +3,14 @@
 //! A handler that calls another one does not pass this table. Each such call is at a newer level than the
 //! entry of its command.
 
+use super::{slots, volume_removal};
 use crate::{
     command::Command,
     handlers::{
         directories,
         rules::EventsResult,
         services::{self, runs::check_not_a_run},
-        tasks, volumes,
+        volumes,
     },
     ids::ServiceId,
     level::Level,
@@ -18,18 +19,16 @@ use crate::{
 };
 
 /// Returns the result of a command, or `None` if its handler decides at the level of `state`.
-pub(in crate::handlers) fn derive_older_events(state: &State, command: &Command) -> Option<EventsResult> {
+pub(crate) fn derive_older_events(state: &State, command: &Command) -> Option<EventsResult> {
     let level = state.level();
     Some(match command {
         Command::SetDesired { tasks: desired } if level < Level::EXCLUSIVE_DATA => {
-            Ok(tasks::legacy::set_desired(state, desired))
+            Ok(slots::set_desired(state, desired))
         }
         Command::RemoveVolume { name, force } if level < Level::VOLUME_REPORTS => {
-            volumes::legacy_removal::remove(state, name, *force)
+            volume_removal::remove(state, name, *force)
         }
-        Command::CreateTasks { tasks: new } if level < Level::DRAIN_HANDOVER => {
-            Ok(tasks::legacy::create(state, new))
-        }
+        Command::CreateTasks { tasks: new } if level < Level::DRAIN_HANDOVER => Ok(slots::create(state, new)),
         Command::ScaleServices { replicas } if level < Level::SUSPENDED_SCHEDULES => {
             Err(refuse_suspension(state, replicas)?)
         }

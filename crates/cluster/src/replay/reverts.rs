@@ -14,7 +14,7 @@ use crate::{
 /// Users also roll back by applying the previous Compose file. This is recognized when a job returns to its
 /// baseline together with another service of the same change, whose update has not completed. The job then
 /// must not run again, as in any other rollback.
-pub(super) fn skip_reverted_jobs(state: &State, events: &[Event]) -> Vec<Event> {
+pub(crate) fn skip_reverted_jobs(state: &State, events: &[Event]) -> Vec<Event> {
     // Services that return to the template version of their baseline. Jobs with a schedule or parameters
     // (`has_runs`) do not run because of an update, so they are left out.
     let reverted = events.iter().filter_map(|event| {

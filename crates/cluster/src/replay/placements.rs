@@ -1,13 +1,13 @@
 //! Checks and records placements as the controllers below feature level 9 do. Old logs are replayed with
 //! these steps, so they must not change.
 
-use super::{
-    Candidate, Locations, Reason, node_subnets,
-    steps::{Newest, Steps},
-};
 use crate::{
     error::Obstacle,
     event::Event,
+    feasibility::{
+        Candidate, Locations, Reason, node_subnets,
+        steps::{Newest, Steps},
+    },
     ids::NodeId,
     level::Level,
     model::{Network, Node, Subnet, Volume},
@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// Returns the steps of the state's level.
-pub(super) fn select_steps(state: &State) -> &'static dyn Steps {
+pub(crate) fn select_steps(state: &State) -> &'static dyn Steps {
     if state.level() < Level::PATH_HOMES { &BelowLevel9 } else { &Newest }
 }
 

@@ -1,14 +1,18 @@
 //! Trials up to feature level 7. The source keeps the previous spec of its stack as the *fallback*, and
 //! applies it again if the commit fails. Old logs are replayed with these rules, so they must not change.
 
-use super::{
-    Draft,
-    deployments::{begin_watch, refuse_outdated},
-};
+use super::rollbacks::convert_to_rollback;
 use crate::{
     command::Command,
     diff::list_changes_by_hand,
-    handlers::{derive_events, rules::EventsResult, services::legacy::convert_to_rollback},
+    handlers::{
+        derive_events,
+        rules::EventsResult,
+        sources::{
+            Draft,
+            deployments::{begin_watch, refuse_outdated},
+        },
+    },
     level::Level,
     model::{Deployment, DeploymentState, FileKind, SourceStack, StackSpec, Trial, TrialPhase},
     state::State,
@@ -36,7 +40,7 @@ impl State {
 }
 
 /// Returns a new trial, with the present stack as its fallback.
-pub(super) fn create_trial(state: &State, name: &str, stack: &SourceStack) -> Trial {
+pub(crate) fn create_trial(state: &State, name: &str, stack: &SourceStack) -> Trial {
     // The source has applied a commit (`services`), that commit has failed (no `running`), and nobody has
     // repaired the stack by hand. Such a stack is not a useful fallback.
     let is_broken = stack.running.is_none()
@@ -64,7 +68,7 @@ pub(super) fn create_trial(state: &State, name: &str, stack: &SourceStack) -> Tr
 /// * With a rollback, `deployment` stays `Deploying` until the stack runs again. Below feature level 7, it is
 ///   `RolledBack` at once.
 /// * If no rollback is wanted, there is no fallback, or the fallback is rejected, `deployment` is `Failed`.
-pub(super) fn end_failed_trial(
+pub(crate) fn end_failed_trial(
     draft: &mut Draft<'_>,
     name: &str,
     deployment: &mut Deployment,

@@ -3,11 +3,11 @@
 //!
 //! A rollback restores only templates. If one service is rolled back, the others of its change (its
 //! companions) return too, and services that the change has created are removed.
-//! `state/legacy/joint_rollback.rs` decides which services these are. A restored job does not run again.
+//! `joint_rollback.rs` decides which services these are. A restored job does not run again.
 
 #![allow(clippy::disallowed_fields, reason = "replays old log entries")]
 
-use super::{choose_template_version, derive_rollout_state, find_service, update_stack_versions};
+use super::joint_rollback::{choose_rollback_version, plan_joint_rollback};
 use crate::{
     access::{Action, Refusal, User, is_route_label, limit_routes},
     command::Command,
@@ -17,6 +17,7 @@ use crate::{
         check_command, derive_events, networks,
         releases::recording::record_release,
         rules::{EventsResult, Handler, Rules},
+        services::{choose_template_version, derive_rollout_state, find_service, update_stack_versions},
     },
     level::Level,
     model::{
@@ -24,12 +25,7 @@ use crate::{
         ServiceSpec,
     },
     planted_bugs::{self, Bug},
-    state::{
-        Rejection, State, apply,
-        dependency::is_one_shot,
-        legacy::joint_rollback::{choose_rollback_version, plan_joint_rollback},
-        services::failed_task::find_failed_task,
-    },
+    state::{Rejection, State, apply, dependency::is_one_shot, services::failed_task::find_failed_task},
 };
 use std::sync::Arc;
 
@@ -130,7 +126,7 @@ fn restore_template(state: &State, service: &Service, to: u64, cause: Cause<'_>)
 
 /// Returns the events that end the rollout of a service with a return to its previous template. If that is
 /// impossible, the rollout is paused instead.
-pub(super) fn roll_back(
+pub(crate) fn roll_back(
     state: &State,
     service: &Service,
     rollout: &Rollout,

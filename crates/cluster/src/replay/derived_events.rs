@@ -9,7 +9,7 @@ use crate::{
 use std::{collections::BTreeSet, sync::Arc};
 
 /// Returns the events of a command as the level of `state` has them. `state` is from before the command.
-pub(in crate::handlers) fn lower_events(state: &State, mut events: Vec<Event>) -> Vec<Event> {
+pub(crate) fn lower_events(state: &State, mut events: Vec<Event>) -> Vec<Event> {
     // Migrations belong to the level that they reach.
     if matches!(events.first(), Some(Event::LevelRaised { .. })) {
         return events;

@@ -14,7 +14,7 @@
 //! *one-shot* runs to completion once for each version, such as a migration. A job that *has runs* is started
 //! by a schedule or on request, and not by a change.
 //!
-//! `handlers/services/legacy.rs` turns the result into events.
+//! `rollbacks.rs` turns the result into events.
 
 #![allow(clippy::disallowed_fields, reason = "replays old log entries")]
 

@@ -1,28 +1,11 @@
-//! Below feature level 10, volumes have no ids. They and their restore points get them when the level rises.
+//! Gives volumes and their restore points the ids that they lack below feature level 10.
 
 use crate::{
-    event::Event,
     ids::VolumeId,
     model::{DataId, DataRecord, PointData, RestorePoint, find_volume_owner},
     state::{State, domain::change, volumes::identities::set_point_volumes},
 };
 use std::sync::Arc;
-
-/// Takes back what `event` has recorded about the identity of a volume.
-pub(super) fn clear(state: &mut State, event: &Event) {
-    let name = match event {
-        Event::VolumeRecorded { name, .. }
-        | Event::VolumeFound { name, .. }
-        | Event::VolumeUnplaced { name, .. } => name,
-        Event::VolumeUndeleted { volume } => &volume.name,
-        _ => return,
-    };
-    state.last_volume_id = None;
-    change(&mut state.volumes, name, |volume| {
-        volume.id = None;
-        volume.former_homes.clear();
-    });
-}
 
 /// Gives existing data its identity.
 pub(super) fn migrate(state: &mut State) {

@@ -7,6 +7,7 @@ use super::{identities, services, tasks, volumes};
 use crate::{
     event::Event,
     level::Level,
+    migrate,
     model::DataId,
     state::{
         State,
@@ -20,7 +21,7 @@ use crate::{
 use std::sync::Arc;
 
 /// A domain as it behaves at the level of the state.
-pub(in crate::state) struct AtLevel(pub &'static dyn Domain);
+pub(crate) struct AtLevel(pub &'static dyn Domain);
 
 impl Domain for AtLevel {
     fn apply(&self, state: &mut State, event: &Event) {
@@ -28,7 +29,7 @@ impl Domain for AtLevel {
         match event {
             Event::LevelRaised { level: to } => {
                 self.0.apply(state, event);
-                migrate(state, level, *to);
+                migrate::fill_fields(state, level, *to);
             }
             Event::TaskCreated { .. } | Event::TaskDesired { .. } if level < Level::SCHEDULED_RUN_STARTS => {
                 tasks::apply(self.0, state, event);
@@ -153,25 +154,8 @@ fn clear_newer_fields(state: &mut State, event: &Event) {
 }
 
 /// Deletes the old responses that a level without a minimum number of them does not keep.
-pub(in crate::state) fn expire_more_responses(state: &mut State) {
+pub(crate) fn expire_more_responses(state: &mut State) {
     if state.level < Level::MINIMUM_KEPT_RESPONSES {
         state.responses.delete_expired(state.now, /* always_kept */ 0);
-    }
-}
-
-/// Fills the fields that the state gets when its level rises.
-fn migrate(state: &mut State, from: Level, to: Level) {
-    let reaches = |level: Level| from < level && to >= level;
-    if reaches(Level::PATH_HOMES) {
-        state.record_existing_paths();
-    }
-    if reaches(Level::PINNED_IMAGES) {
-        state.record_images_before_pins();
-    }
-    if reaches(Level::PRIVATE_PORTS) {
-        state.record_inherited_ports();
-    }
-    if reaches(Level::DATA_IDENTITIES) {
-        identities::migrate(state);
     }
 }

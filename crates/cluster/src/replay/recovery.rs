@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 /// Edits a recovered `state`. `before` is the state before the recovery, which has skipped the ids below
 /// `first_new_id`.
-pub(in crate::state) fn undo_newer_steps(state: &mut State, before: &State, first_new_id: u64) {
+pub(crate) fn undo_newer_steps(state: &mut State, before: &State, first_new_id: u64) {
     let level = state.level;
     if let (Some(cluster), Some(earlier)) = (&mut state.cluster, &before.cluster) {
         if level < Level::CLUSTER_RESTORE_TIMES {

@@ -1,11 +1,10 @@
 //! Numbers of published ports at older feature levels. Old logs are replayed with this rule, so it must not
 //! change.
 
-use super::ports::AvoidedNumbers;
-use crate::level::Level;
+use crate::{handlers::networks::ports::AvoidedNumbers, level::Level};
 
 /// Returns the numbers that `level` avoids.
-pub(super) fn lower(mut avoided: AvoidedNumbers<'_>, level: Level) -> AvoidedNumbers<'_> {
+pub(crate) fn lower(mut avoided: AvoidedNumbers<'_>, level: Level) -> AvoidedNumbers<'_> {
     if level < Level::RESERVED_PROXY_PORTS {
         avoided.as_new = &[];
     }

@@ -1,10 +1,16 @@
 //! Removal of volumes at feature level 3. Old logs are replayed with this rule, so it must not change.
 
-use super::{create_in_use_error, find_volume};
-use crate::{event::Event, handlers::rules::EventsResult, state::State};
+use crate::{
+    event::Event,
+    handlers::{
+        rules::EventsResult,
+        volumes::{create_in_use_error, find_volume},
+    },
+    state::State,
+};
 
 /// Removes a volume below feature level 4, where nodes do not report which volumes they have data of.
-pub(in crate::handlers) fn remove(state: &State, name: &str, force: bool) -> EventsResult {
+pub(crate) fn remove(state: &State, name: &str, force: bool) -> EventsResult {
     let volume = find_volume(state, name)?;
     let services = state.services_using_volume(name);
     if !services.is_empty() {

@@ -13,7 +13,7 @@ use std::sync::Arc;
 impl State {
     /// Returns the task that must end before the task of `claim` may run. Of the services with other names,
     /// it waits only for those that are being removed and have one of its project volumes.
-    pub(in crate::state) fn find_blocking_task_below_level_9(
+    pub(crate) fn find_blocking_task_below_level_9(
         &self,
         service: &Service,
         claim: &SlotClaim,

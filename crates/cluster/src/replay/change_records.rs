@@ -35,11 +35,7 @@ fn find_number(state: &State, name: &ServiceName) -> u64 {
 }
 
 /// Returns the record of a new service.
-pub(in crate::state) fn record_creation(
-    state: &State,
-    name: &ServiceName,
-    spec: &ServiceSpec,
-) -> ChangeRecord {
+pub(crate) fn record_creation(state: &State, name: &ServiceName, spec: &ServiceSpec) -> ChangeRecord {
     // A container of `wharf run` or `docker run` is not part of a stack's changes.
     if !keeps_records(state) || spec.run.is_some() {
         return ChangeRecord::default();
@@ -52,7 +48,7 @@ pub(in crate::state) fn record_creation(
 }
 
 /// Returns the record that `service` has after it gets the template of this version.
-pub(in crate::state) fn record_update(
+pub(crate) fn record_update(
     state: &State,
     service: &Service,
     version: u64,
@@ -172,12 +168,11 @@ pub(super) fn find_rollback_version(service: &Service, to: u64) -> u64 {
     }
 }
 
-impl ChangeRecord {
-    /// Returns what the record says about the last changes of its service.
-    #[must_use]
-    pub fn to_last_changes(&self) -> LastChanges {
-        let numbers = self.numbers.first().zip(self.numbers.last());
-        LastChanges { baseline: self.baseline, releases: numbers.map(|(first, last)| *first..=*last) }
+/// What a record says about the last changes of its service.
+impl From<&ChangeRecord> for LastChanges {
+    fn from(record: &ChangeRecord) -> Self {
+        let numbers = record.numbers.first().zip(record.numbers.last());
+        LastChanges { baseline: record.baseline, releases: numbers.map(|(first, last)| *first..=*last) }
     }
 }
 

@@ -1,12 +1,12 @@
 //! Plans points as feature level 9 does. Its logs are replayed with these rules, so they must not change.
 
-use super::{
-    application::{Graph, Names},
-    coverage::{find_coverage, list_nodes},
-    newcomers::Predecessors,
-    planning::{Plan, is_next_build},
-};
 use crate::{
+    handlers::points::{
+        application::{Graph, Names},
+        coverage::{find_coverage, list_nodes},
+        newcomers::Predecessors,
+        planning::{Plan, is_next_build},
+    },
     level::Level,
     model::{DataId, Gap, RestorePoint, ReturnObstacle, ServiceSpec},
     state::State,
@@ -14,27 +14,27 @@ use crate::{
 use std::collections::BTreeSet;
 
 /// Returns whether the cluster has the rules of feature level 9.
-pub(super) fn is_old(state: &State) -> bool {
+pub(crate) fn is_old(state: &State) -> bool {
     state.level() < Level::COMPLETE_POINTS
 }
 
 /// Returns whether a new stack gets no point, because nothing of that name has written data.
-pub(super) fn ignores_new_stack(state: &State, stack: &str) -> bool {
+pub(crate) fn ignores_new_stack(state: &State, stack: &str) -> bool {
     is_old(state) && state.stack(stack).is_none() && state.list_data_written_by(stack).next().is_none()
 }
 
 /// Returns whether an own build gets no point by default.
-pub(super) fn exempts_build(state: &State, old: &str, wanted: &ServiceSpec) -> bool {
+pub(crate) fn exempts_build(state: &State, old: &str, wanted: &ServiceSpec) -> bool {
     is_old(state) && is_next_build(old, wanted)
 }
 
 /// Returns the value of `RestorePoint::affected` that the level can store.
-pub(super) fn lower_affected(state: &State, affected: BTreeSet<DataId>) -> Option<BTreeSet<DataId>> {
+pub(crate) fn lower_affected(state: &State, affected: BTreeSet<DataId>) -> Option<BTreeSet<DataId>> {
     (!is_old(state)).then_some(affected)
 }
 
 /// Returns the point of a release that is no return, by the rules of the cluster's level.
-pub(super) fn plan_update(plan: Plan<'_>, is_declined: bool) -> Option<RestorePoint> {
+pub(crate) fn plan_update(plan: Plan<'_>, is_declined: bool) -> Option<RestorePoint> {
     if is_old(plan.state) { plan_for_dependencies(plan, is_declined) } else { plan.plan_update(is_declined) }
 }
 

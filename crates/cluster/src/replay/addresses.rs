@@ -9,7 +9,7 @@ use std::net::Ipv4Addr;
 
 /// Checks that the fixed address of a service is in the range for tasks of the bridge network `name`, and
 /// after the gateway. All nodes have the same range in such a network, so the first one is used.
-pub(super) fn check_bridge_address(
+pub(crate) fn check_bridge_address(
     service: &ServiceName,
     name: &str,
     network: &Network,
