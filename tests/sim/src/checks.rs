@@ -7,6 +7,7 @@ mod agents;
 mod budgets;
 mod directories;
 mod failure_detection;
+mod final_state;
 mod history;
 mod joins;
 mod preemptions;
@@ -24,6 +25,7 @@ pub use agents::Agents;
 pub use budgets::{Budgets, DEFAULT_START_DEADLINE};
 pub use directories::Directories;
 pub use failure_detection::FailureDetection;
+pub use final_state::{check_resting_service, check_running_service, has_given_up};
 pub use history::ExpectedHistory;
 pub use joins::Joins;
 pub use preemptions::check_preemptions;
@@ -39,6 +41,7 @@ pub use writers::Writers;
 
 use super::options::Options;
 use std::fmt;
+use wharf_cluster::model::Service;
 
 /// Rule that a run can violate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -192,6 +195,24 @@ impl fmt::Display for Check {
             Check::Panic => "a panic",
             Check::NotConverged => "the cluster did not converge",
         })
+    }
+}
+
+/// Whether the users of a scenario let services swap their volumes. All old tasks of such services have to
+/// stop together, so neither batches nor budgets hold for them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Swaps {
+    /// No service gets the data of another one in exchange for its own.
+    Never,
+    /// Any change of mounts can be a swap.
+    Possible,
+}
+
+impl Swaps {
+    fn may_involve(self, service: &Service) -> bool {
+        let mounts = &service.spec.template.container.mounts;
+        let mut containers = service.templates.values().map(|template| &template.spec.container);
+        self == Swaps::Possible && containers.any(|old| old.writes_data() && old.mounts != *mounts)
     }
 }
 

@@ -1,23 +1,31 @@
-//! Expected state after the faults have ended: there is one leader, all replicas are equal, nodes run exactly
-//! the desired tasks, and each task that does not run has an explanation. A slot is a position of a service,
-//! such as its second replica. The tasks of a slot replace one another.
+//! End of a run. After the faults, the cluster has to come to rest: there is one leader without work, all
+//! replicas are equal, and nodes run exactly the desired tasks. Then users lift each cause for which a task
+//! may wait (`causes`), and everything has to run.
 
-use super::{client::Client, moves::list_moves, workload::is_moved_volume, world::World};
-use std::collections::{BTreeMap, BTreeSet};
+mod causes;
+
+use super::{
+    checks::{Check, Checked, check_resting_service, check_running_service},
+    client::Client,
+    moves::list_moves,
+    scenario::planned::describe_cluster,
+    time::SECOND,
+    workload::{Operation, is_moved_volume},
+    world::{World, trace},
+};
+use std::collections::BTreeSet;
 use std::time::Duration;
 use wharf_cluster::{
-    current_tasks::CurrentTasks,
-    feasibility::{Candidate, check_eligibility, check_placement_rules, lacks_matching_node},
-    ids::{NodeId, TaskId},
-    model::{
-        DesiredState, KEPT_EXECUTIONS, Mode, NodeState, RestartCondition, RolloutState, Service, Slot, Task,
-        TaskState,
-    },
+    handlers::derive_events,
+    ids::TaskId,
+    model::{NodeState, TaskState},
     orchestrator::{Limits, Scope, reconcile},
     scheduler::schedule,
     state::State,
 };
 
+/// Number of times that users lift causes. Lifting one can reveal another.
+const MAX_LIFTS: usize = 12;
 const HOUR_MILLIS: u64 = 3_600_000;
 
 /// `Err` describes the first difference.
@@ -27,12 +35,69 @@ fn ensure(holds: bool, detail: impl FnOnce() -> String) -> CheckResult {
     if holds { Ok(()) } else { Err(detail()) }
 }
 
+fn check_running_services(state: &State) -> CheckResult {
+    state.services().try_for_each(|service| check_running_service(state, service))
+}
+
 impl World {
-    /// Checks whether the cluster has converged.
+    /// Lifts the causes of waits, one kind at a time, until the cluster rests and everything runs.
+    ///
+    /// # Errors
+    /// If a rule is violated, or something does not run although no cause is left.
+    pub fn run_to_end(&mut self) -> Checked {
+        let mut deadline = self.now + self.options.recovery_time;
+        let mut lifts = 0;
+        while self.violation.is_none() {
+            self.run_until(self.now + 2 * SECOND);
+            let result = self.check_at_rest().and_then(|state| {
+                let Some((name, commands)) = causes::choose_lift(&state) else {
+                    return check_running_services(&state);
+                };
+                let rejection = commands.iter().find_map(|command| derive_events(&state, command).err());
+                let difference = format!("users {name} in vain, with the rejection {rejection:?}");
+                if lifts < MAX_LIFTS {
+                    trace!(self, "users {name}");
+                    self.enlarge_machines();
+                    for command in commands {
+                        self.queue_operation(Operation::Command(Box::new(command)));
+                    }
+                    lifts += 1;
+                    deadline = self.now + self.options.recovery_time;
+                }
+                Err(difference)
+            });
+            let Err(difference) = result else { break };
+            if self.now >= deadline {
+                let cluster = self.checks.history.latest_state().map(describe_cluster).unwrap_or_default();
+                let detail = format!("{difference}\nafter {lifts} lifts of causes:\n{cluster}");
+                self.record_violation(Check::NotConverged, detail);
+            }
+        }
+        self.violation.clone().map_or(Ok(()), Err)
+    }
+
+    /// Gives each machine the size that `causes` has described to the cluster.
+    fn enlarge_machines(&mut self) {
+        for node in 0..self.nodes.len() {
+            if causes::enlarge(&mut self.nodes[node].description) {
+                self.send_description(node);
+            }
+        }
+    }
+
+    /// Checks that the cluster rests, and that everything runs.
     ///
     /// # Errors
     /// Describes the first difference.
     pub fn check_converged(&mut self) -> CheckResult {
+        check_running_services(&self.check_at_rest()?)
+    }
+
+    /// Checks that nothing happens any more by itself. Returns the state.
+    ///
+    /// # Errors
+    /// Describes the first difference.
+    pub fn check_at_rest(&mut self) -> Result<State, String> {
         ensure(self.clients.iter().all(Client::is_idle), || "a client has a pending operation".to_owned())?;
         let leader = self.leader().ok_or("there is no leader")?;
         let state = self.check_replicas(leader)?;
@@ -52,13 +117,14 @@ impl World {
         let placements = schedule(&state).commands();
         ensure(placements.is_empty(), || describe(&placements))?;
         for service in state.services() {
-            check_service(&state, service)?;
+            check_resting_service(&state, service)?;
             // A run whose tasks have no node can keep the next one waiting.
             let is_late = self.checks.runs.is_due(service.id, now) && service.running_execution().is_none();
             ensure(!is_late, || format!("{} is due and does not run", service.name))?;
         }
         self.check_volumes(&state)?;
-        self.check_containers(&state)
+        self.check_containers(&state)?;
+        Ok(state)
     }
 
     /// Checks that all replicas have the leader's state and that Raft's voters match the table of
@@ -145,191 +211,4 @@ impl World {
             format!("{present_nodes} nodes are not down, expected {joined_machines}")
         })
     }
-}
-
-/// Returns whether a job's rollout waits for its run: a task has not ended, or no node can get one.
-fn awaits_run(state: &State, service: &Service) -> bool {
-    let tasks =
-        || state.tasks_of(service.id).filter(|task| task.template_version == service.template_version);
-    let lacks_node = service.spec.mode.is_global()
-        && find_eligible_nodes(state, service).is_empty()
-        && tasks().all(|task| task.status.state == TaskState::Shutdown);
-    service.spec.mode.is_job()
-        && !service.spec.has_runs()
-        && (lacks_node || tasks().next().is_none() || tasks().any(|task| !task.is_final()))
-}
-
-/// Checks that a service has no unfinished work.
-fn check_service(state: &State, service: &Service) -> CheckResult {
-    let name = &service.name;
-    ensure(!service.removing, || format!("{name} was not removed"))?;
-    let is_rolling_out = service.rollout.as_ref().is_some_and(|rollout| rollout.state.is_active());
-    // A rollout waits while no node can run its tasks, or another service still has their data.
-    let lacks_node = !service.unplaced.is_empty() || lacks_matching_node(state, service);
-    let lacks_data = state.tasks_of(service.id).any(|task| awaits_data(state, task));
-    ensure(!is_rolling_out || lacks_node || lacks_data || awaits_run(state, service), || {
-        format!("{name} has an active rollout: {:?}", service.rollout)
-    })?;
-    let mut slots: BTreeMap<Slot, Vec<&Task>> = BTreeMap::new();
-    for task in state.tasks_of(service.id) {
-        slots.entry(task.slot).or_default().push(task);
-        let is_on_lost_node = task
-            .node
-            .and_then(|node| state.node(node))
-            .is_some_and(|node| node.status.state == NodeState::Down);
-        ensure(task.is_final() || task.is_wanted() || is_on_lost_node, || {
-            format!("{name}: task {} does not stop", task.id)
-        })?;
-    }
-    for (slot, tasks) in &slots {
-        let ended = tasks.iter().filter(|task| task.is_final()).count();
-        let is_scheduled = service.spec.schedule.is_some();
-        ensure(
-            ended <= Limits::default().max_ended_tasks + if is_scheduled { 2 * KEPT_EXECUTIONS } else { 0 },
-            || format!("{name}.{slot} keeps {ended} ended tasks"),
-        )?;
-        for task in tasks.iter().filter(|task| task.is_wanted()) {
-            check_task(state, service, task)?;
-        }
-    }
-    check_mode(state, service, &slots)
-}
-
-/// Checks that a wanted task runs on a suitable node, or has a reason why it waits.
-fn check_task(state: &State, service: &Service, task: &Task) -> CheckResult {
-    let id = task.id;
-    let template = state.template_of(task).ok_or_else(|| format!("task {id} has no template"))?;
-    let Some(node) = task.node else {
-        return ensure(service.unplaced.contains_key(&task.template_version), || {
-            format!("task {id} is pending without a reason")
-        });
-    };
-    let node = state.node(node).ok_or_else(|| format!("task {id} is on a missing node"))?;
-    let candidate = Candidate { template, service: service.id, slot: task.slot };
-    // A task may stay on an unsuitable node in three cases. Some tasks of the service have no node, so its
-    // rollout waits. The task has an older template, but its node meets the current one. Or the service is a
-    // job, whose tasks may stay when the labels of a node change.
-    let is_kept = !service.unplaced.is_empty()
-        || CurrentTasks::new(state, service).contains(task)
-        || service.spec.mode.is_job();
-    ensure(is_kept || check_placement_rules(candidate, node) == Ok(()), || {
-        format!("task {id} does not meet the requirements of its node")
-    })?;
-    ensure(!node.must_release_tasks(), || format!("task {id} is on a node that is drained or shuts down"))?;
-    ensure(task.status.state == TaskState::Running || awaits_data(state, task), || {
-        format!("task {id} is {}", task.status.state)
-    })
-}
-
-/// Returns whether a prepared task takes its data over from a service whose update cannot go on. It must not
-/// run beside that writer, and the writer must not stop without a successor. But an update that waits for the
-/// task's own service is no excuse, because the two would wait for each other.
-fn awaits_data(state: &State, task: &Task) -> bool {
-    if !task.is_wanted() || task.desired != DesiredState::Ready || task.status.state != TaskState::Ready {
-        return false;
-    }
-    let holder = state.find_held_writer(task).and_then(|writer| state.service(writer.service));
-    let (Some(holder), Some(own)) = (holder, state.service(task.service)) else { return false };
-    let is_mutual = holder.waits.contains(&holder.template_version)
-        && holder.name.stack == own.name.stack
-        && holder.spec.depends_on.contains_key(&*own.name.service);
-    holder.is_paused() || !is_mutual
-}
-
-/// Checks that a service has the tasks that its mode requires.
-fn check_mode(state: &State, service: &Service, slots: &BTreeMap<Slot, Vec<&Task>>) -> CheckResult {
-    let name = &service.name;
-    let is_filled =
-        |tasks: &[&Task]| tasks.iter().any(|task| task.is_wanted()) || may_stay_empty(service, tasks);
-    match service.spec.mode {
-        // A rollback does not run a job again.
-        _ if service.skips_run() => Ok(()),
-        // Runs of all jobs may never pause at the same time, so a run only has to have a task.
-        _ if service.spec.schedule.is_some() => {
-            let has_task = slots.values().flatten().any(|task| task.is_wanted() || task.is_recoverable());
-            ensure(has_task == service.running_execution().is_some(), || {
-                format!("{name} has the run {:?}, and a task: {has_task}", service.running_execution())
-            })
-        }
-        Mode::Replicated { replicas } => {
-            ensure(slots.len() == replicas as usize, || format!("{name} has {} slots", slots.len()))?;
-            let empty = slots.iter().find(|(_, tasks)| !is_filled(tasks));
-            ensure(empty.is_none(), || format!("{name}.{:?} is empty", empty.map(|(slot, _)| slot)))?;
-            check_rollout(state, service, slots)
-        }
-        Mode::Global => find_eligible_nodes(state, service).into_iter().try_for_each(|id| {
-            let tasks = slots.get(&Slot::Node(id)).map_or(&[][..], Vec::as_slice);
-            ensure(is_filled(tasks), || format!("{name} has no task on node {id}"))
-        }),
-        Mode::ReplicatedJob { completions, .. } => (1..=completions).try_for_each(|number| {
-            let tasks = slots.get(&Slot::Replica(number)).map_or(&[][..], Vec::as_slice);
-            // Tasks that wait for resources or data delay the others.
-            let is_waiting = !service.unplaced.is_empty()
-                || state.tasks_of(service.id).any(|task| awaits_data(state, task));
-            ensure(is_waiting || has_completed(tasks) || may_stay_empty(service, tasks), || {
-                format!("{name}.{number} is not done")
-            })
-        }),
-        Mode::GlobalJob => find_eligible_nodes(state, service).into_iter().try_for_each(|id| {
-            let tasks = slots.get(&Slot::Node(id)).map_or(&[][..], Vec::as_slice);
-            let is_waiting = tasks
-                .iter()
-                .any(|task| (task.is_wanted() && task.node.is_none()) || awaits_data(state, task));
-            ensure(is_waiting || has_completed(tasks) || may_stay_empty(service, tasks), || {
-                format!("{name} is not done on {id}")
-            })
-        }),
-    }
-}
-
-/// Returns the nodes on which a global service must have a task.
-fn find_eligible_nodes(state: &State, service: &Service) -> Vec<NodeId> {
-    let Some(template) = service.templates.get(&service.template_version) else { return Vec::new() };
-    let is_eligible = |id: NodeId, node| {
-        let candidate = Candidate { template: &template.spec, service: service.id, slot: Slot::Node(id) };
-        check_eligibility(state, candidate, node).is_ok()
-    };
-    state.nodes().filter(|node| is_eligible(node.id, node)).map(|node| node.id).collect()
-}
-
-fn has_completed(tasks: &[&Task]) -> bool {
-    tasks.iter().any(|task| task.status.state == TaskState::Complete)
-}
-
-/// Returns whether the restart policy allows the slot to have no active task.
-fn may_stay_empty(service: &Service, tasks: &[&Task]) -> bool {
-    let may_end = |task: &&Task| {
-        let policy = service.templates.get(&task.template_version).map(|template| &template.spec.restart);
-        // Without restarts, a lost task gets no successor either.
-        (task.is_final()
-            || (!task.is_wanted() && policy.is_some_and(|policy| policy.condition == RestartCondition::None)))
-            && policy.is_some_and(|policy| {
-                policy.condition != RestartCondition::Any || policy.max_attempts.is_some()
-            })
-    };
-    tasks.iter().any(may_end)
-}
-
-/// Checks that every slot runs the new template, unless the rollout was stopped or cannot continue.
-fn check_rollout(state: &State, service: &Service, slots: &BTreeMap<Slot, Vec<&Task>>) -> CheckResult {
-    let current = CurrentTasks::new(state, service);
-    let is_complete = service
-        .rollout
-        .as_ref()
-        .is_none_or(|rollout| matches!(rollout.state, RolloutState::Completed | RolloutState::RolledBack));
-    for tasks in slots.values() {
-        let wanted: Vec<&&Task> = tasks.iter().filter(|task| task.is_wanted()).collect();
-        let old_tasks =
-            wanted.iter().filter(|task| !current.is_equivalent_version(task.template_version)).count();
-        // With the order start-first, an old task keeps running if new ones have failed as often as allowed.
-        let has_given_up = tasks.iter().any(|task| {
-            task.template_version == service.template_version
-                && (task.is_final() || state.is_interrupted(task))
-                && may_stay_empty(service, tasks)
-        });
-        ensure(!is_complete || old_tasks == 0 || has_given_up, || format!("{} has old tasks", service.name))?;
-        let placed = wanted.iter().filter(|task| task.node.is_some()).count();
-        ensure(!is_complete || placed <= 1, || format!("{} has {placed} tasks in a slot", service.name))?;
-    }
-    Ok(())
 }

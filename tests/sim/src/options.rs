@@ -1,6 +1,7 @@
 //! Settings of a simulated run, which depend only on its seed.
 
 use super::{
+    checks::Swaps,
     faults::FaultKind,
     rng::Rng,
     time::{MILLI, Micros, SECOND},
@@ -66,6 +67,8 @@ pub struct Options {
     pub has_schedules_and_moves: bool,
     /// True if services have priorities and affinities, and compete for memory.
     pub has_priorities: bool,
+    /// Whether the services of a stack use the same volumes, so that an update can swap them.
+    pub swaps: Swaps,
     /// True if a client undoes an update as soon as the cluster has. By chance, that happens in few runs.
     pub undoes_twice: bool,
 }
@@ -105,6 +108,7 @@ impl Options {
             failures_enabled: true,
             has_schedules_and_moves: rng.chance(0.45),
             has_priorities: rng.chance(0.3),
+            swaps: if rng.chance(0.5) { Swaps::Possible } else { Swaps::Never },
             undoes_twice: false,
         }
     }

@@ -3,7 +3,7 @@
 
 mod priorities;
 
-use super::{rng::Rng, world::World};
+use super::{checks::Swaps, rng::Rng, world::World};
 use std::collections::BTreeMap;
 use wharf_cluster::{
     command::Command,
@@ -181,6 +181,19 @@ fn add_schedule_or_volume(rng: &mut Rng, stack: &str, name: &str, spec: &mut Ser
     });
 }
 
+/// Gives a service data of its own instead of that of its stack, so that it can swap none with another one.
+fn separate_data(service: &str, spec: &mut ServiceSpec) {
+    for mount in &mut spec.template.container.mounts {
+        match &mut mount.kind {
+            MountKind::Volume { name: Some(name), .. } if name.ends_with("_data") => {
+                *name = format!("{name}_{service}");
+            }
+            MountKind::Bind { source, .. } => *source = format!("/srv/{service}"),
+            _ => {}
+        }
+    }
+}
+
 impl World {
     /// Selects a random operation.
     pub fn choose_operation(&mut self) -> Operation {
@@ -258,6 +271,9 @@ impl World {
         for (service, name) in SERVICES.iter().enumerate() {
             if self.rng.chance(0.6) {
                 let mut spec = choose_service_spec(&mut self.rng, stack, service);
+                if self.options.swaps == Swaps::Never {
+                    separate_data(name, &mut spec);
+                }
                 if self.options.has_schedules_and_moves {
                     add_schedule_or_volume(&mut self.rng, stack, name, &mut spec);
                 }

@@ -2,6 +2,7 @@
 //! failures stop, the cluster must reach the desired state and become idle.
 
 mod actions;
+mod ending;
 mod final_state;
 
 use crate::world::World;
@@ -43,7 +44,7 @@ fn run_actions(first: &Action, actions: &[Action]) {
     for action in std::iter::once(first).chain(actions) {
         run_action(&mut world, action, &mut delayed);
     }
-    final_state::check(&mut world);
+    ending::run(&mut world);
     // This is rejected if the last action has already removed the stack.
     let _ = world.request(Command::RemoveStack { stack: "shop".to_owned() });
     world.run_until_idle();

@@ -4,7 +4,7 @@
 //! The check does not ask the orchestrators what they count. It records each *gap*: a slot whose only serving
 //! task a leader has stopped. A gap lasts until the successor runs, or until waiting for it cannot help.
 
-use super::{Check, Checked, ensure};
+use super::{Check, Checked, Swaps, ensure, rollouts::describe_tasks};
 use std::collections::{BTreeMap, BTreeSet};
 use wharf_cluster::{
     command::Command,
@@ -39,10 +39,16 @@ impl Budgets {
     ///
     /// # Errors
     /// If earlier commands have stopped too many serving tasks whose successors have found nodes.
-    pub fn check_decision(&mut self, state: &State, commands: &[Command], now: Timestamp) -> Checked {
+    pub fn check_decision(
+        &mut self,
+        state: &State,
+        commands: &[Command],
+        now: Timestamp,
+        swaps: Swaps,
+    ) -> Checked {
         self.gaps.retain_mut(|gap| gap.follow(state, now.max(state.now())));
         let checked = self.check_gaps(state);
-        self.record_stops(state, commands);
+        self.record_stops(state, commands, swaps);
         checked
     }
 
@@ -57,15 +63,16 @@ impl Budgets {
             tasks.push(task.id);
             ensure(tasks.len() <= gap.budget, Check::BudgetExceeded, || {
                 let (service, budget) = (task.service, gap.budget);
+                let all = state.service(service).map(|own| describe_tasks(state, own)).unwrap_or_default();
                 format!(
-                    "service {service} may lack {budget} replicas, but lacks {tasks:?}; the last one: {reason:?}"
+                    "service {service} may lack {budget} replicas, but lacks {tasks:?}, last: {reason:?}\n{all}"
                 )
             })?;
         }
         Ok(())
     }
 
-    fn record_stops(&mut self, state: &State, commands: &[Command]) {
+    fn record_stops(&mut self, state: &State, commands: &[Command], swaps: Swaps) {
         let mut stopped: BTreeSet<TaskId> = BTreeSet::new();
         let mut refilled: BTreeSet<(ServiceId, Slot)> = BTreeSet::new();
         for command in commands {
@@ -92,7 +99,8 @@ impl Budgets {
             // `Pending` means that no node can run the successor.
             let gets_successor = (refilled.contains(&slot) || !others.is_empty())
                 && !others.iter().any(|other| other.status.state == TaskState::Pending);
-            if !is_covered && gets_successor && can_wait(state, service, task) && emptied.insert(slot) {
+            let has_turn = can_wait(state, service, task) && !swaps.may_involve(service);
+            if !is_covered && gets_successor && has_turn && emptied.insert(slot) {
                 // An earlier proposal of the same stop may have failed.
                 self.gaps.retain(|gap| gap.stopped != task.id);
                 self.gaps.push(Gap {
@@ -158,7 +166,6 @@ fn can_wait(state: &State, service: &Service, task: &Task) -> bool {
         && !is_excluded
         && is_of_use
         && !stops_with_others
-        && !state.is_swapping_data(service)
         && !service.spec.mode.is_job()
         && !service.is_canary(task)
 }

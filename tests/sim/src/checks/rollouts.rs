@@ -1,7 +1,7 @@
 //! Checks of updates: a batch waits for the monitoring time of the previous one, and a version whose update
 //! has failed does not come back by itself.
 
-use super::{Check, Checked, ensure};
+use super::{Check, Checked, Swaps, ensure};
 use std::collections::{BTreeMap, BTreeSet};
 use wharf_cluster::{
     command::Command,
@@ -54,9 +54,9 @@ impl Rollouts {
 /// Checks commands that a leader proposes together at the time `now`, based on `state`.
 ///
 /// # Errors
-/// If an update starts a batch although too many new tasks have not run for the monitoring time that a user
-/// has chosen.
-pub fn check_batches(state: &State, commands: &[Command], now: Timestamp) -> Checked {
+/// If an update starts a batch or stops an old task, although too many new tasks have not run for the
+/// monitoring time that a user has chosen.
+pub fn check_batches(state: &State, commands: &[Command], now: Timestamp, swaps: Swaps) -> Checked {
     let created = commands.iter().filter_map(|command| match command {
         Command::CreateTasks { tasks } => Some(tasks),
         _ => None,
@@ -89,21 +89,12 @@ pub fn check_batches(state: &State, commands: &[Command], now: Timestamp) -> Che
         }
     }
     for (id, slots) in started {
-        let Some(service) = state.service(id) else { continue };
+        let Some(service) = state.service(id).filter(|service| has_batches(service, swaps)) else { continue };
         let config = service.active_update_config();
-        // The number of canaries follows their share.
-        let is_limited = !service.runs_canary() && config.parallelism > 0 && config.has_chosen_monitor();
-        if !is_limited
-            || !matches!(service.spec.mode, Mode::Replicated { .. })
-            || state.is_swapping_data(service)
-        {
-            continue;
-        }
         let monitored = state.slots_of(id).filter(|(_, tasks)| {
             let new: Vec<_> = tasks.iter().filter(|task| is_of_rollout(service, task)).collect();
             let first_start = new.iter().filter_map(|task| task.status.running).min();
-            // A slot that waits for a node does not count, unless it still runs its previous task and could
-            // use any node.
+            // A slot that waits for a node does not count, unless the update has stopped its previous task.
             let is_empty = !tasks.iter().any(|task| task.is_wanted() && !is_of_rollout(service, task));
             let awaits_node = |task: &Task| {
                 let blocking =
@@ -113,7 +104,7 @@ pub fn check_batches(state: &State, commands: &[Command], now: Timestamp) -> Che
                 if is_empty {
                     is_waiting && !state.has_yielding_predecessor(task)
                 } else {
-                    is_rejected_by_only_node(state, service, task)
+                    task.status.state == TaskState::Pending
                 }
             };
             new.iter().any(|task| task.is_wanted() && !stopped.contains(&task.id) && !awaits_node(task))
@@ -122,19 +113,58 @@ pub fn check_batches(state: &State, commands: &[Command], now: Timestamp) -> Che
         });
         let count = monitored.count() + slots.len();
         ensure(count <= config.parallelism as usize, Check::BatchTooEarly, || {
-            format!("the update of service {id} replaces {count} tasks at a time, not {}", config.parallelism)
+            let tasks = describe_tasks(state, service);
+            format!("the update of service {id} replaces {count} tasks at a time\n{tasks}")
         })?;
     }
-    Ok(())
+    let mut stopping = stopped.iter().filter_map(|id| state.task(*id));
+    stopping.try_for_each(|task| check_stop(state, task, now, swaps))
 }
 
-/// Returns whether a task has no node because the one with its data cannot take it.
-fn is_rejected_by_only_node(state: &State, service: &Service, task: &Task) -> bool {
-    let mounts = state.list_data_mounts(&service.name, &service.spec.template.container, task.slot);
-    let mut records = mounts.iter().filter_map(|mount| state.find_data(&mount.data));
-    task.status.state == TaskState::Pending
-        && !service.waits.contains(&task.template_version)
-        && records.any(|record| record.list_homes().next().is_some())
+/// Returns whether the rollouts of a service go in batches, with a monitoring time that a user has chosen.
+fn has_batches(service: &Service, swaps: Swaps) -> bool {
+    let config = service.active_update_config();
+    matches!(service.spec.mode, Mode::Replicated { .. })
+        && config.parallelism > 0
+        && config.has_chosen_monitor()
+        // The number of canaries follows their share.
+        && !service.runs_canary()
+        && !swaps.may_involve(service)
+}
+
+/// Checks that a serving task does not make way for a prepared successor while a full batch is monitored.
+/// Successors that have waited for nodes can get them at the same time.
+fn check_stop(state: &State, old: &Task, now: Timestamp, swaps: Swaps) -> Checked {
+    let Some(service) = state.service(old.service).filter(|service| has_batches(service, swaps)) else {
+        return Ok(());
+    };
+    let node = old.node.and_then(|node| state.node(node));
+    let serves = old.is_wanted()
+        && old.status.state == TaskState::Running
+        && node.is_some_and(|node| node.status.state == NodeState::Ready && !node.must_release_tasks())
+        && !service.has_equivalent_templates(old.template_version, service.template_version);
+    let first_new = state.slot_tasks(service.id, old.slot).find(|task| is_of_rollout(service, task));
+    if !serves || !first_new.is_some_and(|new| new.is_wanted() && new.status.state == TaskState::Ready) {
+        return Ok(());
+    }
+    let config = service.active_update_config();
+    let monitored = state.slots_of(service.id).filter(|(_, tasks)| {
+        let Some(new) = tasks.iter().find(|task| is_of_rollout(service, task)) else { return false };
+        let has_replaced = tasks.iter().any(|task| !task.is_wanted() && task.stopping >= new.created);
+        has_replaced
+            && new.is_wanted()
+            && new.status.running.is_some_and(|start| now.millis_since(start) < config.monitor.0)
+    });
+    let count = monitored.count();
+    ensure(count < config.parallelism as usize, Check::BatchTooEarly, || {
+        let tasks = describe_tasks(state, service);
+        format!("the update of {} stops task {} while it monitors {count}\n{tasks}", service.name, old.id)
+    })
+}
+
+pub(super) fn describe_tasks(state: &State, service: &Service) -> String {
+    let tasks = state.tasks_of(service.id).map(|task| format!("\n{task:?}"));
+    format!("{:?} {:?}{}", service.active_update_config(), service.rollout, String::from_iter(tasks))
 }
 
 /// Returns whether the service's current rollout has created a task.

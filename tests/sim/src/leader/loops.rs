@@ -70,6 +70,7 @@ impl World {
         // durations.
         let wall_time = self.proposal_time(controller);
         let local_time = self.controllers[controller].clock.local_time(self.now);
+        let swaps = self.options.swaps;
         let Some(process) = self.controllers[controller].process.as_mut() else { return false };
         let Process { published, leader_state, .. } = process;
         let Some(leader_state) = leader_state.as_mut() else { return false };
@@ -84,8 +85,8 @@ impl World {
         if leader_state.pending_orchestrator_commands == 0 && leader_state.orchestrator.is_due(wall_time) {
             let commands = leader_state.orchestrator.decide(&state, wall_time);
             checked = checked.and_then(|()| check_replacements(&state, &commands));
-            checked = checked.and_then(|()| check_batches(&state, &commands, wall_time));
-            checked = checked.and(leader_state.budgets.check_decision(&state, &commands, wall_time));
+            checked = checked.and_then(|()| check_batches(&state, &commands, wall_time, swaps));
+            checked = checked.and(leader_state.budgets.check_decision(&state, &commands, wall_time, swaps));
             leader_state.pending_orchestrator_commands = commands.len();
             proposals.push((Proposer::Orchestrator(number), commands));
         }
@@ -93,7 +94,7 @@ impl World {
             let commands = leader_state.scheduler.decide(&state);
             checked = checked.and_then(|()| check_replacements(&state, &commands));
             checked = checked.and_then(|()| check_preemptions(&state, &commands));
-            checked = checked.and(leader_state.budgets.check_decision(&state, &commands, wall_time));
+            checked = checked.and(leader_state.budgets.check_decision(&state, &commands, wall_time, swaps));
             leader_state.pending_scheduler_commands = commands.len();
             proposals.push((Proposer::Scheduler(number), commands));
         }

@@ -377,13 +377,14 @@ pub fn run_automation_scenario(seed: u64, automation: Automation) -> Result<Chan
         let is_late = scenario.world.now >= deadline;
         let is_resting = scenario.world.now >= scenario.last_change + REST_TIME;
         ensure(is_resting || !is_late, Check::NoRest, || format!("after {:?}", scenario.changes))?;
-        match is_resting.then(|| scenario.world.check_converged()) {
-            Some(Ok(())) => break,
+        match is_resting.then(|| scenario.world.check_at_rest()) {
+            Some(Ok(_)) => break,
             Some(Err(difference)) => ensure(!is_late, Check::NotConverged, || difference)?,
             None => {}
         }
         scenario.step()?;
     }
     scenario.check_result()?;
+    scenario.world.run_to_end()?;
     scenario.useless_move.map(|()| scenario.changes)
 }

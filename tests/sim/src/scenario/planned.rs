@@ -287,7 +287,7 @@ fn is_updated(state: &State, service: &Service) -> bool {
 }
 
 /// Returns the end of the cluster's history, and its services with their tasks.
-pub(super) fn describe_cluster(state: &State) -> String {
+pub(crate) fn describe_cluster(state: &State) -> String {
     let history = state.history().iter().map(|record| {
         format!(
             "{} {} {} {}: {}",
@@ -306,6 +306,12 @@ pub(super) fn describe_cluster(state: &State) -> String {
     for service in state.services() {
         let Service { id, name, spec, rollout, .. } = &**service;
         lines.push(format!("service {id} {name}: {:?} {:?} {rollout:?}", spec.mode, spec.update));
+        let template = &spec.template;
+        lines.push(format!("  {:?} {:?} {:?}", template.placement, template.restart, service.unplaced));
+        for (version, template) in &service.templates {
+            let container = &template.spec.container;
+            lines.push(format!("  version {version}: {:?} {:?}", container.mounts, container.ports));
+        }
         lines.extend(state.tasks_of(*id).map(|task| describe_task(task)));
     }
     lines.join("\n")

@@ -245,11 +245,12 @@ pub fn run_source_scenario(seed: u64) -> Result<Results, Violation> {
         })?;
         scenario.step()?;
     }
-    while let Err(difference) = scenario.world.check_converged() {
+    while let Err(difference) = scenario.world.check_at_rest() {
         ensure(scenario.world.now < deadline, Check::NotConverged, || {
             format!("{difference}\n{}", scenario.describe_releases())
         })?;
         (0..10).try_for_each(|_| scenario.step())?;
     }
+    scenario.world.run_to_end()?;
     Ok(scenario.results)
 }

@@ -110,7 +110,7 @@ impl Scenario {
         let deadline = self.world.now + self.world.options.recovery_time;
         loop {
             self.step()?;
-            let Err(difference) = self.check_converged() else { return Ok(()) };
+            let Err(difference) = self.check_converged() else { return self.world.run_to_end() };
             ensure(self.world.now < deadline, Check::NotConverged, || difference)?;
         }
     }
@@ -240,8 +240,7 @@ impl Scenario {
     }
 
     fn check_converged(&mut self) -> Result<(), String> {
-        self.world.check_converged()?;
-        let state = self.read_state();
+        let state = self.world.check_at_rest()?;
         if state.level() < Level::TENTH {
             return Err("the level has not risen".to_owned());
         }

@@ -40,14 +40,13 @@ fn the_control_plane_survives_the_faults_of_more_seeds() {
 fn run_control_plane(seeds: &[u64]) {
     let workers = std::thread::available_parallelism().map_or(1, NonZero::get);
     let run_seeds = |worker: usize| {
-        let mut stats = Stats::default();
+        let (mut stats, mut failures) = (Stats::default(), Vec::new());
         for seed in seeds.iter().copied().skip(worker).step_by(workers) {
             let outcome = run_seed(seed);
             stats.add(&outcome.stats);
-            if let Some(failure) = outcome.failure {
-                panic!("{failure}");
-            }
+            failures.extend(outcome.failure.as_ref().map(ToString::to_string));
         }
+        assert!(failures.is_empty(), "{}", failures.join("\n\n"));
         stats
     };
     let mut stats = Stats::default();

@@ -1,71 +1,70 @@
-//! Checks of the final state, after all failures have stopped.
+//! Rules for services after all failures have stopped. At rest, tasks and rollouts may wait, and no rule asks
+//! why. Once the causes are lifted, nothing may wait.
 
-use crate::world::World;
 use std::collections::{BTreeMap, BTreeSet};
 use wharf_cluster::{
     current_tasks::CurrentTasks,
-    dependency,
-    feasibility::{Candidate, check_eligibility, check_placement_rules, lacks_matching_node},
+    feasibility::{Candidate, check_eligibility, check_placement_rules},
     ids::NodeId,
-    model::{Availability, Mode, NodeState, RestartCondition, Service, Slot, Task, TaskState},
-    orchestrator::{Scope, reconcile},
-    scheduler::schedule,
+    model::{
+        Availability, DesiredState, Mode, NodeState, RestartCondition, RolloutState, Service, Slot, Task,
+        TaskState,
+    },
     state::State,
 };
 
-/// Stops all failures, waits until the cluster is idle, and checks its state.
-pub fn check(world: &mut World) {
-    world.failing = false;
-    // Half of the disconnected nodes return, and the others are declared down. All connected nodes are ready.
-    for (index, node) in world.agents.keys().copied().enumerate().collect::<Vec<_>>() {
-        if world.agents[&node].connected || index % 2 == 0 {
-            world.return_node(node);
-        } else {
-            world.set_node(node, NodeState::Down);
-        }
+/// Checks that a resting service waits for nothing, and that each slot runs its template or has completed.
+pub fn check_running_service(state: &State, service: &Service) {
+    let runs = |task: &Task| task.is_wanted() && task.status.state == TaskState::Running;
+    let faults = [
+        (!has_ended_rollout(service), "the rollout does not end"),
+        (!service.unplaced.is_empty(), "tasks have no node"),
+        (state.tasks_of(service.id).any(|task| !task.is_final() && !runs(task)), "a task waits"),
+        (!list_lacking_slots(state, service).is_empty(), "a slot has no present task"),
+    ];
+    for (is_present, fault) in faults {
+        assert!(!is_present, "{}: {fault}\n{}", service.name, describe_services(state));
     }
-    // Agents report that they have deleted the removed volumes.
-    for node in world.agents.keys().copied().collect::<Vec<_>>() {
-        world.delete_volumes(node);
-    }
-    world.run_until_idle();
-    let changes = reconcile(&world.state, &Scope::All, world.now, &world.limits);
-    assert_eq!(
-        (changes.commands, changes.later_reconciliations),
-        (vec![], vec![]),
-        "the orchestrators are idle"
-    );
-    assert_eq!(schedule(&world.state).commands(), [], "the scheduler is idle");
-    for service in world.state.services() {
-        assert!(!service.removing, "removed services are deleted");
-        let is_updating = service.rollout.as_ref().is_some_and(|rollout| rollout.state.is_active());
-        let has_unmet_dependency = dependency::find_unmet(&world.state, service).is_some();
-        // The rollout of a job ends with its run. That of a global job needs a node, and waits for lost ones.
-        let awaits_node = service.spec.mode == Mode::GlobalJob
-            && (!has_eligible_node(&world.state, service) || has_task_on_lost_node(&world.state, service));
-        let is_waiting = has_unmet_dependency
-            || !service.unplaced.is_empty()
-            || awaits_node
-            || has_blocked_task(&world.state, service)
-            || lacks_matching_node(&world.state, service);
-        let tasks = || Vec::from_iter(world.state.tasks_of(service.id));
-        assert!(!is_updating || is_waiting, "the rollout does not end: {:?} of {service:?}", tasks());
-        check_service(&world.state, service);
-    }
-    check_agents(world);
 }
 
-fn has_task_on_lost_node(state: &State, service: &Service) -> bool {
-    let mut nodes = state.tasks_of(service.id).filter(|task| !task.is_final()).filter_map(|task| task.node);
-    nodes.any(|node| state.node(node).is_some_and(|node| node.status.state == NodeState::Down))
+pub fn describe_services(state: &State) -> String {
+    let mut lines = Vec::new();
+    for service in state.services() {
+        lines.push(format!("{service:?}"));
+        lines.extend(state.tasks_of(service.id).map(|task| format!("  {task:?}")));
+    }
+    lines.join("\n")
 }
 
-fn has_eligible_node(state: &State, service: &Service) -> bool {
-    state.nodes().any(|node| {
-        let candidate =
-            Candidate { template: &service.spec.template, service: service.id, slot: Slot::Node(node.id) };
-        check_eligibility(state, candidate, node).is_ok()
+/// Returns true if the restart policy of a service has left a slot without a task of its template.
+pub fn has_given_up(state: &State, service: &Service) -> bool {
+    list_lacking_slots(state, service).into_iter().any(|slot| {
+        may_stay_empty(service, &Vec::from_iter(state.slot_tasks(service.id, slot).map(|task| &**task)))
     })
+}
+
+/// Returns the slots in which no task with the present settings is wanted, or has completed its job.
+fn list_lacking_slots(state: &State, service: &Service) -> Vec<Slot> {
+    let mut slots: Vec<Slot> = match service.spec.mode {
+        // A rollback does not run a job again.
+        _ if service.skips_run() => Vec::new(),
+        // Scaling down leaves gaps in the numbers.
+        Mode::Replicated { .. } => state.slots_of(service.id).map(|(slot, _)| slot).collect(),
+        Mode::ReplicatedJob { completions, .. } => (1..=completions).map(Slot::Replica).collect(),
+        Mode::Global | Mode::GlobalJob => state.nodes().map(|node| Slot::Node(node.id)).collect(),
+    };
+    let current = CurrentTasks::new(state, service);
+    let fills_slot = |task: &Task| {
+        let is_done = service.spec.mode.is_job() && task.status.state == TaskState::Complete;
+        current.is_equivalent_version(task.template_version) && (task.is_wanted() || is_done)
+    };
+    slots.retain(|slot| !state.slot_tasks(service.id, *slot).any(|task| fills_slot(task)));
+    slots
+}
+
+fn has_ended_rollout(service: &Service) -> bool {
+    let state = service.rollout.as_ref().map(|rollout| rollout.state);
+    matches!(state, None | Some(RolloutState::Completed | RolloutState::RolledBack))
 }
 
 /// Returns true if the task may still write data on a node that is down.
@@ -75,24 +74,9 @@ fn may_write(state: &State, service: &Service, task: &Task) -> bool {
         && node.is_some_and(|node| node.status.state == NodeState::Down)
 }
 
-fn has_blocked_task(state: &State, service: &Service) -> bool {
-    state.tasks_of(service.id).any(|task| task.is_wanted() && awaits_held_update(state, task))
-}
-
-/// Returns true if a task waits for one that stays in its slot, or on its data, while an update cannot go on.
-fn awaits_held_update(state: &State, task: &Task) -> bool {
-    let blocking = state.find_blocking_task(task.into()).and_then(|other| state.service(other.service));
-    blocking.is_some_and(|service| {
-        service.unplaced.contains_key(&service.template_version)
-            || (service.id != task.service
-                && (service.is_paused()
-                    || lacks_matching_node(state, service)
-                    || dependency::find_unmet(state, service).is_some()))
-    })
-}
-
-/// Checks that a service has the tasks that its spec declares, or a reason why some are missing.
-fn check_service(state: &State, service: &Service) {
+/// Checks that a service has no work left that could go on.
+pub fn check_resting_service(state: &State, service: &Service) {
+    assert!(!service.removing, "removed services are deleted");
     let current = CurrentTasks::new(state, service);
     let mut slots: BTreeMap<Slot, Vec<&Task>> = BTreeMap::new();
     for task in state.tasks_of(service.id) {
@@ -128,8 +112,8 @@ fn check_service(state: &State, service: &Service) {
                     assert!(is_kept || check_placement_rules(candidate, node) == Ok(()), "{task:?}");
                     assert_ne!(node.availability, Availability::Drained, "{task:?}");
                     let is_running = task.status.state == TaskState::Running;
-                    let may_wait = may_write(state, service, task) || awaits_held_update(state, task);
-                    assert!(is_running || may_wait, "{task:?}");
+                    let is_prepared = task.desired == DesiredState::Ready;
+                    assert!(is_running || is_prepared || may_write(state, service, task), "{task:?}");
                 }
             }
         }
@@ -158,23 +142,12 @@ fn check_service(state: &State, service: &Service) {
             }
         }
         Mode::ReplicatedJob { completions, .. } => {
-            for number in 1..=completions {
-                let tasks = slots.get(&Slot::Replica(number)).map_or(&[][..], Vec::as_slice);
-                // A task that cannot start delays the tasks after it.
-                let is_waiting = !service.unplaced.is_empty() || has_blocked_task(state, service);
-                assert!(
-                    is_waiting || has_completed(tasks) || may_stay_empty(service, tasks),
-                    "{number} {slots:#?}"
-                );
-            }
             assert!(slots.keys().all(|slot| *slot <= Slot::Replica(completions)));
         }
         Mode::GlobalJob => {
             for id in find_eligible_nodes(state, service) {
                 let tasks = slots.get(&Slot::Node(id)).expect("every eligible node has a slot");
-                let is_waiting = tasks
-                    .iter()
-                    .any(|task| task.is_wanted() && (task.node.is_none() || awaits_held_update(state, task)));
+                let is_waiting = tasks.iter().any(|task| task.is_wanted());
                 assert!(is_waiting || has_completed(tasks) || may_stay_empty(service, tasks), "{tasks:#?}");
             }
         }
@@ -207,9 +180,7 @@ fn may_stay_empty(service: &Service, tasks: &[&Task]) -> bool {
 
 /// Checks that every slot runs the current template, unless the rollout was paused or cannot continue.
 fn check_rollout(state: &State, service: &Service, slots: &BTreeMap<Slot, Vec<&Task>>) {
-    use wharf_cluster::model::RolloutState::{Completed, RolledBack};
-    let is_complete =
-        service.rollout.as_ref().is_none_or(|rollout| matches!(rollout.state, Completed | RolledBack));
+    let is_complete = has_ended_rollout(service);
     let current = CurrentTasks::new(state, service);
     for tasks in slots.values() {
         let wanted: Vec<&&Task> = tasks.iter().filter(|task| task.is_wanted()).collect();
@@ -224,15 +195,5 @@ fn check_rollout(state: &State, service: &Service, slots: &BTreeMap<Slot, Vec<&T
         assert!(!is_complete || outdated == 0 || has_failed, "{:?} {tasks:#?}", service.rollout);
         let placed = wanted.iter().filter(|task| task.node.is_some()).count();
         assert!(!is_complete || placed <= 1, "{tasks:#?}");
-    }
-}
-
-/// Checks that connected agents run exactly their assigned tasks.
-fn check_agents(world: &World) {
-    for agent in world.agents.values().filter(|agent| agent.connected) {
-        let active: BTreeSet<_> =
-            agent.tasks.iter().filter(|(_, state)| !state.is_final()).map(|(id, _)| *id).collect();
-        let assigned: BTreeSet<_> = world.state.load(agent.node).tasks.iter().copied().collect();
-        assert_eq!(active, assigned);
     }
 }

@@ -5,7 +5,7 @@ mod control_plane;
 
 use super::{LeaderView, NODES, Platform};
 use crate::{
-    checks::{Budgets, Checked, Releases, Runs, check_batches, check_preemptions, check_replacements},
+    checks::{Budgets, Checked, Releases, Runs, Swaps, check_batches, check_preemptions, check_replacements},
     features::{Climate, compose::is_never_healthy},
     program::Program,
     recording,
@@ -293,7 +293,7 @@ impl QuickCluster {
 
     fn check_budgets(&mut self, commands: &[Command]) {
         let now = self.time();
-        let checked = self.budgets.check_decision(&self.state, commands, now);
+        let checked = self.budgets.check_decision(&self.state, commands, now, Swaps::Never);
         self.record_check(checked);
     }
 
@@ -303,7 +303,7 @@ impl QuickCluster {
             if self.orchestrator.is_due(now) {
                 let commands = self.orchestrator.decide(&self.state, now);
                 self.record_check(check_replacements(&self.state, &commands));
-                self.record_check(check_batches(&self.state, &commands, now));
+                self.record_check(check_batches(&self.state, &commands, now, Swaps::Never));
                 self.check_budgets(&commands);
                 self.execute_all(commands);
             }
