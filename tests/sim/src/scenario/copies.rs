@@ -4,8 +4,8 @@
 //! the lease.
 //!
 //! * `ledger`: the rules that are checked
-//! * `stories`: the course of a run; `steps`: its commands and faults; `limits`: where starts are checked;
-//!   `repair`: what a person does afterwards
+//! * `stories`: the course of a run; `steps`: its commands and faults; `repair`: what a person does
+//!   afterwards
 //! * `machine`: an agent and its containers; `unit`: executes the steps of a unit; `disk`: the model of its
 //!   disk; `network`: the model of its messages
 //! * `guests`: other stacks that use the volumes, which [`crate::features`] provides
@@ -13,7 +13,6 @@
 mod disk;
 mod guests;
 mod ledger;
-mod limits;
 mod machine;
 mod network;
 mod repair;
@@ -64,8 +63,6 @@ pub struct Coverage {
     pub failovers: usize,
     /// Number of the refused choices of empty or older data.
     pub refusals: usize,
-    /// Number of the arbitrary steps that have destroyed data, and after which starts were still checked.
-    pub checked_faults: usize,
     /// Number of the disks that have returned older or empty, or have gone with their node.
     pub damaged_disks: usize,
     /// Number of the recoveries and restores of the cluster.
@@ -107,10 +104,6 @@ struct Cluster {
     /// True if the volumes' own stack has no replicas, so that no task uses them while the guests sleep.
     is_left_to_guests: bool,
     accounts: BTreeMap<&'static str, Account>,
-    /// False if only the existence of writes is checked, and not the data with which tasks start.
-    checks_starts: bool,
-    /// True from a destructive step until the cluster is sound again.
-    is_hurt: bool,
     history: Vec<String>,
     /// First violation. Time stands still from then on.
     violation: Option<Violation>,
@@ -137,8 +130,6 @@ impl Cluster {
             guests: None,
             is_left_to_guests: false,
             accounts: BTreeMap::new(),
-            checks_starts: true,
-            is_hurt: false,
             history: Vec::new(),
             violation: None,
             coverage: Coverage::default(),
@@ -303,9 +294,7 @@ impl Cluster {
             let known = self.collect_writes(name, /* with_user_snapshots */ false);
             let data = self.machines[index].disk.open(name, ignores_stores);
             let account = self.accounts.entry(name).or_default();
-            if self.checks_starts
-                && let Err(reason) = account.check_start(data.writes, known)
-            {
+            if let Err(reason) = account.check_start(data.writes, known) {
                 self.fail(Check::DataLost, format!("{name} on m{index}: {reason}"));
                 return;
             }

@@ -75,7 +75,7 @@ fn no_confirmed_write_is_lost_or_left_behind_silently() {
             Ok(coverage) => {
                 failovers += coverage.failovers;
                 refusals += coverage.refusals;
-                faults += coverage.checked_faults;
+                faults += coverage.damaged_disks;
                 undeletions += coverage.undeletions;
             }
             Err(violation) => failures.push(violation.detail),

@@ -68,11 +68,6 @@ impl Account {
         self.required = 0;
     }
 
-    /// Lets the next task start with `data`, which the volume has got while starts were not checked.
-    pub(super) fn accept_data(&mut self, data: Writes) {
-        self.required &= data;
-    }
-
     /// Records that a disk has `lost` writes, after which all disks together have the `existing` ones.
     pub(super) fn note_fault(&mut self, lost: Writes, existing: Writes) {
         self.damaged |= lost;

@@ -61,21 +61,6 @@ pub(super) enum Step {
     Recover,
 }
 
-impl Step {
-    /// Returns whether the step destroys data of a disk, or knowledge of the state.
-    pub(super) fn is_destructive(self) -> bool {
-        matches!(
-            self,
-            Step::RevertDisk(_)
-                | Step::EmptyDisk(_)
-                | Step::LoseStore(..)
-                | Step::RemoveNode(_)
-                | Step::ReplaceNode(_)
-                | Step::RestoreCluster
-        )
-    }
-}
-
 fn create_service(mode: Mode, volumes: &[&str]) -> ServiceSpec {
     let mut spec = ServiceSpec { mode, ..ServiceSpec::default() };
     "db:1".clone_into(&mut spec.template.container.image);

@@ -1,6 +1,6 @@
 //! The course of a run. A *story* is a trouble of a healthy cluster, after which a person gets the volumes
 //! going again. Any commands and faults follow, and then one last repair. Each repair has to succeed. The
-//! first rule of `ledger` always holds, and `limits` says after which of these steps the second one does.
+//! rules of `ledger` hold all the time.
 
 use super::{Cluster, Guests, NODES, STORY_KINDS, VOLUMES, steps::Step};
 use crate::rng::Rng;
@@ -162,7 +162,6 @@ impl Cluster {
         self.take(Step::BackUpCluster);
         for _ in 0..RANDOM_STEPS {
             let step = self.choose_step();
-            self.update_check_of_starts(step);
             self.take(step);
             let ticks = self.rng.pick([1, 1, 2, 3, 10]);
             self.take(Step::Wait(ticks));
