@@ -7,6 +7,7 @@ services:
       POSTGRES_DB: shop
       POSTGRES_PASSWORD: correct-horse
     ports: ["5432:5432"]
+    x-wharf-allow: [10.88.0.0/16]
     volumes:
       - data:/var/lib/postgresql/data
       - ./schema.sql:/etc/postgresql/schema.sql:ro
