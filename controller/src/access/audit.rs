@@ -30,10 +30,9 @@ use crate::{
     core::Core,
 };
 use wharf_cluster::{
-    audit::MAX_DETAIL_BYTES,
     command::Command,
     level::Level,
-    model::{AuditEntry, AuditResult},
+    model::{AuditEntry, AuditResult, MAX_DETAIL_BYTES},
     state::State,
 };
 use wharf_identity::{Identity, Role};

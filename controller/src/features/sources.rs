@@ -201,7 +201,7 @@ fn shorten_text(text: &str, max_length: usize) -> String {
 /// Returns the current rights of a source in one of its stacks, if they allow deploying it.
 fn find_rights(state: &State, source: &Source, stack: &str) -> Result<Rights, AttemptError> {
     let Source { name, author, .. } = source;
-    let rights = source.find_rights(state, stack);
+    let rights = Rights::of_source(state, source, stack);
     if rights.allows(Action::Deploy, stack) {
         return Ok(rights);
     }

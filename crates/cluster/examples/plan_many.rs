@@ -38,7 +38,7 @@ fn main() {
             let scope = queue.take_scope(&state, NOW);
             reconcile(&state, &scope, NOW, &Limits::default())
         });
-        queue.add_later_reconciliations(&changes);
+        changes.queue_later_reconciliations(&mut queue);
         let has_commands = !changes.commands.is_empty();
         measure(&mut state_time, || {
             changes.commands.into_iter().for_each(|command| execute(&mut state, &mut queue, command));

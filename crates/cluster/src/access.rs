@@ -1,7 +1,7 @@
 //! Decides what a user may do. The leader calls these functions before it proposes a command, so a corrected
 //! rule needs no feature level. Only the checks in `authors` also run in the state machine.
 //!
-//! * `grants`: roles and stack patterns as text; `rights`: the roles of a caller; `actions`: the role that
+//! * `rights`: the roles of a caller; `actions`: the role that
 //!   each action needs
 //! * `privileges`: settings that reach beyond a stack; `permits`: checks them against the exceptions that
 //!   admins have made; `missing_permits`: lists all exceptions that a stack lacks
@@ -24,7 +24,6 @@ mod containers;
 mod followed_tags;
 mod foreign_volumes;
 mod forward_auth;
-mod grants;
 mod hidden_names;
 mod image_reads;
 mod images;

@@ -47,23 +47,17 @@ pub use retention::find_expired;
 
 use crate::{
     ids::{NodeId, Timestamp},
-    model::{BackupHistory, BackupResult, Schedule, Volume},
+    model::{BackupHistory, Schedule, Volume},
     planted_bugs::{self, Bug},
     state::State,
     timetable::Timetable,
 };
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc};
 
 /// Number of the snapshots with the data from before a restore that a node keeps of each volume.
 pub const RESTORE_SNAPSHOTS: usize = 3;
 /// Number of days for which it keeps them.
 pub const RESTORE_SNAPSHOT_DAYS: u32 = 14;
-/// Largest number of attempts for one time of a schedule.
-const MAX_ATTEMPTS: u32 = 3;
-/// Delay between these attempts.
-const RETRY_DELAY: Duration = Duration::from_secs(5 * 60);
-/// Largest number of repositories that a volume remembers.
-const MAX_REPOSITORIES: usize = 16;
 
 /// Volumes of one stack that are due at the same time. Their data is copied at one moment.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -102,7 +96,7 @@ fn find_due_time(state: &State, volume: &Volume, now: Timestamp) -> Option<Times
         return None;
     }
     if let Some(schedule) = state.active_backup_policy(volume).and_then(|policy| policy.schedule.as_ref()) {
-        return volume.backups.find_due_time(schedule, now);
+        return find_scheduled_time(&volume.backups, schedule, now);
     }
     // For most of the day, this spares the costlier question whether the volume is covered.
     let (schedule, since) = state.find_default_backups()?;
@@ -110,7 +104,7 @@ fn find_due_time(state: &State, volume: &Volume, now: Timestamp) -> Option<Times
         return None;
     }
     let start = find_default_start(state, volume)?;
-    volume.backups.find_due_time(schedule, now).filter(|due| *due > start)
+    find_scheduled_time(&volume.backups, schedule, now).filter(|due| *due > start)
 }
 
 /// Returns advice with the command that restores a volume whose node is lost. Returns `None` if the volume
@@ -133,76 +127,12 @@ pub fn list_nodes_with_restic(state: &State) -> BTreeSet<NodeId> {
     saved.flat_map(|volume| volume.data.list_homes()).collect()
 }
 
-impl Volume {
-    /// Returns whether the volume has its data, and nothing else works with it.
-    fn can_be_saved_now(&self) -> bool {
-        // A volume has a hold while another operation, such as a restore, keeps tasks from using it.
-        let is_busy = self.removing || self.moving.is_some() || self.hold.is_some();
-        self.data.is_used() && !self.data.is_displaced() && !is_busy
+/// Returns the time of the schedule whose backup has to start now.
+fn find_scheduled_time(history: &BackupHistory, schedule: &Schedule, now: Timestamp) -> Option<Timestamp> {
+    if history.has_to_wait(now) {
+        return None;
     }
-
-    /// Returns the locations of the repositories that have got a backup of the volume.
-    fn list_repositories(&self) -> impl Iterator<Item = &str> {
-        let history = &self.backups;
-        let assumed = self.assume_legacy_repository();
-        history.repositories.iter().chain(assumed).map(|location| location.trim_end_matches('/'))
-    }
-
-    /// Returns the repository of the present policy if the volume only has backups from before feature level
-    /// 6, whose results did not name their repository.
-    fn assume_legacy_repository(&self) -> Option<&String> {
-        let is_unnamed = self.backups.repositories.is_empty() && self.backups.last_good.is_some();
-        if is_unnamed { Some(&self.spec.backup.as_ref()?.repository) } else { None }
-    }
-
-    fn had_backup_in(&self, location: &str) -> bool {
-        self.list_repositories().any(|known| known == location.trim_end_matches('/'))
-    }
-
-    /// Remembers that a repository has got a backup of the volume. It becomes the first in the list, and the
-    /// least recently used one is forgotten if the list is full.
-    pub(crate) fn add_repository(&mut self, location: &str) {
-        let location = location.trim_end_matches('/');
-        let others = self.list_repositories().filter(|known| *known != location);
-        let all = [location].into_iter().chain(others).take(MAX_REPOSITORIES);
-        self.backups.repositories = all.map(str::to_owned).collect();
-    }
-}
-
-impl BackupHistory {
-    /// Returns whether backups are paused, or the next attempt after a failure is not due yet.
-    fn has_to_wait(&self, now: Timestamp) -> bool {
-        let failed_recently = |failure: &BackupResult| now.duration_since(failure.at) < RETRY_DELAY;
-        self.paused || (self.attempts > 0 && self.failure.as_ref().is_some_and(failed_recently))
-    }
-
-    /// Returns the time of the schedule whose backup has to start now.
-    fn find_due_time(&self, schedule: &Schedule, now: Timestamp) -> Option<Timestamp> {
-        if self.has_to_wait(now) {
-            return None;
-        }
-        // The schedule was validated when it was accepted, so parsing is not expected to fail. The result is
-        // its last time after `handled_until`.
-        Timetable::parse(schedule).ok()?.find_last(self.handled_until, now)
-    }
-
-    /// Adds the result of a backup. `due` is its time in the schedule, or `None` if a user has started it. A
-    /// time in the schedule counts as handled after a success, or after `MAX_ATTEMPTS` failures.
-    pub(crate) fn record(&mut self, due: Option<Timestamp>, result: BackupResult) {
-        // Only a successful backup has an id.
-        let is_good = result.id.is_some();
-        if let Some(due) = due.filter(|due| *due > self.handled_until) {
-            self.attempts += 1;
-            if is_good || self.attempts >= MAX_ATTEMPTS {
-                self.handled_until = due;
-                self.attempts = 0;
-            }
-        }
-        if is_good {
-            self.last_good = Some(result);
-            self.failure = None;
-        } else {
-            self.failure = Some(result);
-        }
-    }
+    // The schedule was validated when it was accepted, so parsing is not expected to fail. The result is
+    // its last time after `handled_until`.
+    Timetable::parse(schedule).ok()?.find_last(history.handled_until, now)
 }

@@ -30,6 +30,7 @@ pub mod exposure;
 pub mod feasibility;
 pub mod handlers;
 pub mod ids;
+pub mod image_policy;
 pub mod image_updates;
 pub mod intent;
 pub mod level;

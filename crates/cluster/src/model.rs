@@ -20,6 +20,7 @@ mod allowed_sources;
 mod audit;
 mod authority;
 mod backup;
+mod backup_record;
 mod balance;
 mod branch_preview;
 mod canary;
@@ -44,6 +45,7 @@ pub mod expand;
 pub mod fencing;
 mod file;
 mod former_copy;
+mod grants;
 mod hooks;
 mod image_updates;
 mod image_volume;
@@ -103,7 +105,7 @@ pub use adoption::{Adoption, AdoptionStage};
 pub use affinity::{Affinity, Distance, MAX_AFFINITIES};
 pub use allocation::Allocation;
 pub use allowed_sources::{ALLOW_LABEL, AddressRange, AllowedSources, SourceRule};
-pub use audit::{AuditEntry, AuditRecord, AuditResult, AuditServer};
+pub use audit::{AuditEntry, AuditRecord, AuditResult, AuditServer, MAX_DETAIL_BYTES, list_names};
 pub use authority::{Author, Principal};
 pub use backup::{
     BackupHistory, BackupPolicy, BackupResult, BackupWarnings, ClusterRepository, CopyMode, DefaultBackups,

@@ -6,7 +6,7 @@
 mod chains;
 mod changes;
 mod compose_differences;
-mod deleted_namesakes;
+pub mod deleted_namesakes;
 mod drain;
 mod drain_outages;
 mod drain_plan;

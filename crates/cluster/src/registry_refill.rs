@@ -5,6 +5,7 @@
 //! get the tag: the image of a current template, and among equals the newest. The others are pushed by
 //! digest.
 
+use crate::access::Rights;
 use std::collections::BTreeMap;
 
 use crate::{
@@ -66,7 +67,7 @@ pub fn plan_refill(state: &State, lost: &str, replacement: &str) -> Vec<Refilled
             // Anybody can write any digest after a tag. So a pinned image only claims its tag if its author
             // could have pushed it.
             let write = ImageWrite::Repository(path.trim_start_matches('/'));
-            let may_move_tag = check_image_write(state, &template.author.to_rights(), write).is_ok();
+            let may_move_tag = check_image_write(state, &Rights::of_author(&template.author), write).is_ok();
             let tagged = format!("{replacement}{path}:{tag}");
             let target =
                 digest.map_or_else(|| tagged.clone(), |digest| format!("{replacement}{path}@{digest}"));

@@ -1,7 +1,12 @@
 //! Describes interactions with containers, volumes and nodes for the audit log.
 
 use super::describe;
-use wharf_cluster::{ids::TaskId, model::AuditEntry, state::State};
+use wharf_cluster::{
+    audit::{entry_for_task, entry_for_volume},
+    ids::TaskId,
+    model::AuditEntry,
+    state::State,
+};
 use wharf_proto::v1::{
     Interaction, NodeImagesRequest, VolumeJobRequest, image_action, interaction::What, node_images_request,
     volume_job_request,
@@ -28,9 +33,7 @@ pub(crate) fn describe_interaction(
                 }
                 wharf_proto::v1::copy_volume::Direction::CopyIn(copy) => ("volume.copy-in", &copy.path),
             };
-            return Some(
-                AuditEntry::for_volume(state, action, &interaction.target).with_detail(path(copied)),
-            );
+            return Some(entry_for_volume(state, action, &interaction.target).with_detail(path(copied)));
         }
         What::Connect(connection) => ("task.port-forward", format!("port {}", connection.port)),
         What::Export(_) => ("task.export", String::new()),
@@ -58,7 +61,7 @@ pub(crate) fn describe_interaction(
         | What::DescribeNode(_) => return None,
     };
     let entry = match task {
-        Some(task) => AuditEntry::for_task(state, action, task),
+        Some(task) => entry_for_task(state, action, task),
         None => describe(action, &interaction.target),
     };
     Some(entry.with_detail(detail))
@@ -113,7 +116,7 @@ pub(crate) fn describe_volume_job(state: &State, request: &VolumeJobRequest) -> 
     let detail =
         if request.source.is_empty() { copy.to_owned() } else { format!("{copy} of {}", request.source) };
     // One entry names all volumes. `merge` sets its action.
-    let volumes = request.names.iter().map(|name| AuditEntry::for_volume(state, "", name));
+    let volumes = request.names.iter().map(|name| entry_for_volume(state, "", name));
     Some(AuditEntry::merge(action, volumes).with_detail(detail))
 }
 

@@ -2,6 +2,7 @@
 //! not show. The controller refuses, so that the clients of earlier versions are guarded too.
 
 use std::collections::BTreeSet;
+use wharf_cluster::preview::deleted_namesakes::describe_deleted_namesakes;
 
 use tonic::Status;
 
@@ -68,7 +69,7 @@ pub(super) fn describe_deleted_volumes(
     command: &Command,
 ) -> Vec<PlannedNote> {
     let Command::ApplyStack { spec, .. } = command else { return Vec::new() };
-    let texts = state.describe_deleted_namesakes(requester.rights, requester.account, spec);
+    let texts = describe_deleted_namesakes(state, requester.rights, requester.account, spec);
     texts
         .into_iter()
         .map(|text| PlannedNote::new(Severity::Warning, NoteKind::DeletedVolume, &spec.name, text))

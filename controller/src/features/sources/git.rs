@@ -16,6 +16,7 @@ use std::{
     sync::Arc,
     time::Duration,
 };
+use wharf_cluster::access::Rights;
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use rustix::{
@@ -174,7 +175,7 @@ impl Git {
         // permits of the stack that is deployed, which may be a preview.
         let is_own_host = *host == self.remote.host;
         let stack = if is_own_host { &*self.source.name } else { self.stack.as_str() };
-        let rights = self.source.find_rights(&state, stack);
+        let rights = Rights::of_source(&state, &self.source, stack);
         let admitted = outgoing::admit(&state, &rights, Some(stack), host, *port).await;
         // `pinned` are the only addresses that may be used. It is empty if the user may connect to any
         // address.

@@ -61,7 +61,7 @@ impl Orchestrator {
         self.limits.leader_since.get_or_insert(now);
         let scope = self.queue.take_scope(state, now);
         let changes = reconcile(state, &scope, now, &self.limits);
-        self.queue.add_later_reconciliations(&changes);
+        changes.queue_later_reconciliations(&mut self.queue);
         changes.commands
     }
 
@@ -80,7 +80,7 @@ impl Orchestrator {
             postponed.later_reconciliations.extend(service.map(|id| (id, now.plus(CONFIRMATION_INTERVAL))));
             service.is_none()
         });
-        self.queue.add_later_reconciliations(&postponed);
+        postponed.queue_later_reconciliations(&mut self.queue);
     }
 }
 

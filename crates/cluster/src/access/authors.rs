@@ -31,24 +31,26 @@ use crate::{
 use std::sync::Arc;
 use wharf_routes::labels::has_route_labels;
 
-impl Author {
+impl Rights {
     /// Returns the author that a state stores in the spec of a writer with these rights.
     #[must_use]
-    pub fn of_writer(state: &State, rights: &Rights) -> Self {
-        replay::authors::lower_for_spec(Author::of_rights(rights), state.level())
+    pub fn to_writer(&self, state: &State) -> Author {
+        replay::authors::lower_for_spec(self.to_author(), state.level())
     }
 
     /// Returns the author that a state stores in a backup policy or an undo of a caller with these rights.
-    fn of_decision(state: &State, rights: &Rights) -> Self {
-        replay::authors::lower_for_decision(Author::of_rights(rights), state.level())
+    fn to_decider(&self, state: &State) -> Author {
+        replay::authors::lower_for_decision(self.to_author(), state.level())
     }
 
-    fn of_rights(rights: &Rights) -> Self {
-        if rights.is_admin() { Author::Admin } else { Author::User(rights.grants().to_vec()) }
+    fn to_author(&self) -> Author {
+        if self.is_admin() { Author::Admin } else { Author::User(self.grants().to_vec()) }
     }
 
-    pub(crate) fn to_rights(&self) -> Rights {
-        match self {
+    /// Returns the rights that are stored for an author.
+    #[must_use]
+    pub fn of_author(author: &Author) -> Self {
+        match author {
             Author::Unrecorded | Author::Admin => Rights::ADMIN,
             Author::User(grants) => grants.iter().cloned().collect(),
         }
@@ -68,7 +70,7 @@ pub fn record_author(
         // Marks the spec, so that its HTTP routes need permits.
         limit_routes(spec);
     }
-    spec.author = Author::of_writer(state, rights);
+    spec.author = rights.to_writer(state);
     if let Some(previous) = previous
         && update == SocketUpdate::Partial
         && needs_same_rights(previous, spec)
@@ -88,7 +90,7 @@ pub fn record_backup_authors(state: &State, rights: &Rights, spec: &mut StackSpe
         let kept = present
             .and_then(|old| old.backup.as_deref())
             .filter(|old| **old == BackupPolicy { author: old.author.clone(), ..(**policy).clone() });
-        let author = kept.map_or_else(|| Author::of_decision(state, rights), |old| old.author.clone());
+        let author = kept.map_or_else(|| rights.to_decider(state), |old| old.author.clone());
         Arc::make_mut(policy).author = author;
     }
 }
@@ -106,7 +108,7 @@ pub fn record_undo_author(state: &State, rights: &Rights, rollback: &mut Rollbac
         }
     }
     record_backup_authors(state, rights, &mut rollback.spec);
-    rollback.author = Author::of_decision(state, rights);
+    rollback.author = rights.to_decider(state);
 }
 
 /// Checks that no container which a non-admin user creates or changes would have the rights of an admin. A
@@ -183,7 +185,8 @@ pub(crate) fn may_labels_control(state: &State, service: &Service, task: &Task) 
 
 /// Returns whether the author of a new task (`candidate`) may know what another stack has.
 pub(crate) fn may_author_read(state: &State, candidate: Candidate<'_>, stack: &str) -> bool {
-    find_author(state, candidate).is_none_or(|(_, author)| author.to_rights().allows(Action::Read, stack))
+    find_author(state, candidate)
+        .is_none_or(|(_, author)| Rights::of_author(author).allows(Action::Read, stack))
 }
 
 /// Checks that a new task (`candidate`) may get the volume `name`, whose placeholders are filled in. Somebody
@@ -191,7 +194,7 @@ pub(crate) fn may_author_read(state: &State, candidate: Candidate<'_>, stack: &s
 pub(crate) fn check_late_volume(state: &State, candidate: Candidate<'_>, name: &str) -> Result<(), Refusal> {
     let Some((service, author)) = find_author(state, candidate) else { return Ok(()) };
     let stack = find_service_owner(&service.name, &service.spec);
-    let rights = author.to_rights();
+    let rights = Rights::of_author(author);
     let subject = Subject::Volume(name);
     match state.volume(name) {
         // A stack may always use its own volumes. Otherwise, a database would not start again after its stack
@@ -242,10 +245,10 @@ pub(crate) fn check_late_entry(state: &State, candidate: Candidate<'_>, other: &
 fn check_task_entry(state: &State, author: &Author, task: &Task) -> Result<(), Refusal> {
     let Some(service) = state.service(task.service) else { return Ok(()) };
     let Some(template) = service.templates.get(&task.template_version) else { return Ok(()) };
-    let rights = author.to_rights();
+    let rights = Rights::of_author(author);
     // If the template's writer had no more rights than this author, entering it gains nothing. It was
     // accepted earlier, and remains accessible even if an admin has since removed a permit.
-    if rights.includes(&template.author.to_rights()) {
+    if rights.includes(&Rights::of_author(&template.author)) {
         return Ok(());
     }
     check_entry(state, &rights, service, &template.spec.container)
@@ -284,25 +287,25 @@ fn find_template_version<'a>(service: &'a Service, candidate: Candidate<'_>) -> 
         .or_else(|| service.templates.values().rev().find(|template| *template.spec == *candidate.template))
 }
 
-impl Delegate {
+impl Rights {
     /// Returns the current roles of a delegate: the user or admin in whose name the cluster acts. There are
     /// none after the user's account was removed, or the admin's certificate was revoked.
     #[must_use]
-    pub fn find_rights(&self, state: &State) -> Rights {
-        if self.account == Principal::Admin && state.is_revoked(HolderRole::Admin, &self.admin) {
+    pub fn of_delegate(state: &State, delegate: &Delegate) -> Self {
+        if delegate.account == Principal::Admin && state.is_revoked(HolderRole::Admin, &delegate.admin) {
             return Rights::default();
         }
-        Rights::of_owner(state, &self.account)
+        Rights::of_owner(state, &delegate.account)
     }
 }
 
-impl Source {
+impl Rights {
     /// Returns the current rights with which a source (a Git repository that the cluster deploys from)
     /// deploys `stack`. This is either its main stack, which has the source's name, or the preview of another
     /// branch. Whoever can push a branch controls its preview, so a preview has no role in another stack.
     #[must_use]
-    pub fn find_rights(&self, state: &State, stack: &str) -> Rights {
-        let rights = self.author.find_rights(state);
-        if *self.name == *stack { rights } else { rights.confine_to(stack) }
+    pub fn of_source(state: &State, source: &Source, stack: &str) -> Self {
+        let rights = Rights::of_delegate(state, &source.author);
+        if *source.name == *stack { rights } else { rights.confine_to(stack) }
     }
 }

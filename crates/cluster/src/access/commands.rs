@@ -259,7 +259,7 @@ impl<'a> User<'a> {
                 Ok(())
             } else {
                 // The content may have been replaced because the stack has lost its permit.
-                subject.check_use(state, &spec.author.to_rights(), &name.stack)
+                subject.check_use(state, &Rights::of_author(&spec.author), &name.stack)
             };
             checked.map_err(|refusal| {
                 subject.explain(&format!("it was replaced, and {name} would get its new content: {refusal}"))

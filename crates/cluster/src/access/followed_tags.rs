@@ -90,7 +90,7 @@ fn list_account_rights(state: &State) -> impl Iterator<Item = Rights> {
 fn may_authors_update(state: &State, service: &Service) -> bool {
     let of_template = service.templates.get(&service.template_version).map(|template| &template.author);
     let mut authors = of_template.into_iter().chain([&service.spec.author]);
-    authors.all(|author| !gives_root(state, &author.to_rights(), service))
+    authors.all(|author| !gives_root(state, &Rights::of_author(author), service))
 }
 
 /// Returns whether a source may deploy a service, and takes one of these images from a registry. The images
@@ -104,11 +104,11 @@ fn is_resolved_by_source(state: &State, service: &Service, images: &[&str]) -> b
         specs.any(|spec| {
             spec.rollback_hints.is_built
                 && spec.template.container.image == image
-                && !gives_root(state, &spec.author.to_rights(), service)
+                && !gives_root(state, &Rights::of_author(&spec.author), service)
         })
     };
     images.iter().any(|image| !is_built(image))
-        && !gives_root(state, &source.find_rights(state, stack), service)
+        && !gives_root(state, &Rights::of_source(state, source, stack), service)
 }
 
 /// Like [`gives_root`], but any roles through Docker's socket count too. In the user's own stacks, so do the

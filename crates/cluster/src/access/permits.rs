@@ -4,15 +4,9 @@ use super::{Action, Privilege, Refusal, Rights};
 use crate::{model::Permit, state::State};
 use wharf_units::text::quote_word;
 
-impl Permit {
-    fn allows(&self, privilege: &Privilege) -> bool {
-        self.allowed.iter().any(|entry| privilege.is_allowed_by(entry))
-    }
-}
-
 /// Returns whether an admin has allowed a privilege for a stack.
 pub(crate) fn is_permitted(state: &State, stack: &str, privilege: &Privilege) -> bool {
-    state.permits().any(|permit| permit.stacks.matches(stack) && permit.allows(privilege))
+    state.permits().any(|permit| permit.stacks.matches(stack) && is_allowed(permit, privilege))
 }
 
 /// Returns whether a privilege is allowed for any stack in which the caller may take an action. This is for
@@ -21,7 +15,7 @@ pub(crate) fn is_permitted(state: &State, stack: &str, privilege: &Privilege) ->
 pub fn is_permitted_for(state: &State, rights: &Rights, action: Action, privilege: &Privilege) -> bool {
     let applies =
         |permit: &Permit| rights.list_patterns(action).any(|pattern| pattern.overlaps(&permit.stacks));
-    rights.is_admin() || state.permits().any(|permit| applies(permit) && permit.allows(privilege))
+    rights.is_admin() || state.permits().any(|permit| applies(permit) && is_allowed(permit, privilege))
 }
 
 /// Checks that a non-admin user may use a privilege in a stack. `purpose` names what needs the privilege,
@@ -79,4 +73,8 @@ impl std::fmt::Display for PermitRequest {
             permits.join(" ")
         )
     }
+}
+
+fn is_allowed(permit: &Permit, privilege: &Privilege) -> bool {
+    permit.allowed.iter().any(|entry| privilege.is_allowed_by(entry))
 }

@@ -3,7 +3,7 @@
 //! A node can get an image from other nodes, and can ask the cluster for the digest of a tag while the
 //! registry does not answer. Both are limited to the images of the node's own tasks.
 
-use super::{ImageWrite, check_image_write};
+use super::{ImageWrite, Rights, check_image_write};
 use crate::{
     ids::NodeId,
     model::{DesiredState, ImageParts, Service},
@@ -32,7 +32,7 @@ pub fn find_pinned_digest<'a>(state: &'a State, node: NodeId, image: &str) -> Op
     let pins = state.services().filter(|service| !is_of_node_user(service)).filter_map(|service| {
         let template = service.templates.get(&service.template_version)?;
         let digest = template.spec.container.image.strip_prefix(prefix.as_str())?;
-        let rights = template.author.to_rights();
+        let rights = Rights::of_author(&template.author);
         let may_move_tag = check_image_write(state, &rights, ImageWrite::Push(image)).is_ok();
         may_move_tag.then_some((template.created, digest))
     });

@@ -98,18 +98,11 @@ fn format_cpus(nano_cpus: u64) -> String {
         .to_owned()
 }
 
-impl Quota {
-    fn applies_to(&self, name: &ServiceName, spec: &ServiceSpec) -> bool {
-        let stack = find_service_owner(name, spec);
-        self.stacks.iter().any(|pattern| pattern.matches(stack))
-    }
-}
-
 /// Returns the usage of each service to which a quota applies.
 #[must_use]
 pub fn measure_usage<'a>(state: &'a State, quota: &Quota) -> BTreeMap<&'a ServiceName, Usage> {
     let mut usages: BTreeMap<&ServiceName, Usage> = BTreeMap::new();
-    for service in state.services().filter(|service| quota.applies_to(&service.name, &service.spec)) {
+    for service in state.services().filter(|service| applies_to(quota, &service.name, &service.spec)) {
         let usage = measure_declared(state, service).combine(measure_running(state, service), u64::max);
         if usage != Usage::default() {
             // Usages are added up by name, because a service that is being removed may have the same name as
@@ -225,7 +218,7 @@ pub(crate) fn check_usage(state: &State, events: &[Event]) -> Result<(), Refusal
         .collect();
     for (name, quota) in state.quotas() {
         let mut affected =
-            changed.iter().filter(|(service, spec)| quota.applies_to(service, spec)).peekable();
+            changed.iter().filter(|(service, spec)| applies_to(quota, service, spec)).peekable();
         if affected.peek().is_none() {
             continue;
         }
@@ -369,10 +362,15 @@ pub fn check_new_limits(
         (quota.nano_cpus.is_some() && (is_partial || rises(wanted.nano_cpus, counted.nano_cpus)))
             || (quota.memory.is_some() && rises(wanted.memory, counted.memory))
     };
-    match state.quotas().find(|(_, quota)| quota.applies_to(name, &service.spec) && is_exceeded(quota)) {
+    match state.quotas().find(|(_, quota)| applies_to(quota, name, &service.spec) && is_exceeded(quota)) {
         Some((quota, _)) => Err(Refusal::new(format!(
             "quota {quota} has counted the limits of {name}: create it again to raise them"
         ))),
         None => Ok(()),
     }
+}
+
+fn applies_to(quota: &Quota, name: &ServiceName, spec: &ServiceSpec) -> bool {
+    let stack = find_service_owner(name, spec);
+    quota.stacks.iter().any(|pattern| pattern.matches(stack))
 }

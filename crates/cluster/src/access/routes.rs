@@ -12,7 +12,7 @@
 mod rollbacks;
 
 use super::{
-    Privilege, Refusal, find_service_owner,
+    Privilege, Refusal, Rights, find_service_owner,
     permits::{check_privileges, is_permitted},
     would_be_asked,
 };
@@ -204,7 +204,7 @@ pub(crate) fn check_proxy_ports(state: &State, wanted: &ProxySettings) -> Result
 /// prefix that is derived from its branch.
 pub(crate) fn list_granted_hosts(state: &State, stack: &str) -> BTreeSet<String> {
     let Some(source) = state.find_source_of_preview(stack) else { return BTreeSet::new() };
-    if !source.author.find_rights(state).is_admin() {
+    if !Rights::of_delegate(state, &source.author).is_admin() {
         return BTreeSet::new();
     }
     // The label is the part of the preview's name that stands for its branch.

@@ -4,6 +4,7 @@
 //! Whoever has the password of a restic repository can read all of it. So the replicated state and each
 //! volume have a restic repository of their own below the cluster's location, each with another password.
 
+use super::find_scheduled_time;
 use crate::{ids::Timestamp, model::BackupPolicy, state::State};
 
 /// Command that gives the cluster a repository, for messages.
@@ -70,7 +71,7 @@ pub fn locate_repository(state: &State, policy: &BackupPolicy, name: &str) -> Op
 pub fn find_due_state_backup(state: &State, now: Timestamp) -> Option<Timestamp> {
     let repository = state.cluster_repository()?;
     let history = &repository.history;
-    history.find_due_time(repository.policy.schedule.as_ref()?, now).or_else(|| {
+    find_scheduled_time(history, repository.policy.schedule.as_ref()?, now).or_else(|| {
         let saved = history.last_good.as_ref()?.at;
         let unknown = state.volumes().filter(|volume| volume.created > saved);
         let latest = unknown.filter_map(|volume| Some(volume.backups.last_good.as_ref()?.at)).max()?;

@@ -5,11 +5,10 @@
 
 use super::rules::{Handler, Rules};
 use crate::{
-    audit::list_names,
     command::Command,
     event::Event,
     level::Level,
-    model::{AccessKind, AccessRecord, AccessValue, AccountKind, AuditEntry, Grant, HolderRole},
+    model::{AccessKind, AccessRecord, AccessValue, AccountKind, AuditEntry, Grant, HolderRole, list_names},
     state::{Rejection, RejectionKind, State, access::redact_access},
 };
 use std::sync::Arc;

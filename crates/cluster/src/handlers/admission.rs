@@ -15,7 +15,7 @@ pub(crate) fn check_as_authors(state: &State, service: &Service, command: &Comma
     let of_template = service.templates.get(&service.template_version).map(|found| &found.author);
     let mut authors =
         [&service.spec.author].into_iter().chain(of_template).filter(|author| !author.is_admin());
-    authors.try_for_each(|author| check_command(state, &author.to_rights(), command))
+    authors.try_for_each(|author| check_command(state, &Rights::of_author(author), command))
 }
 
 /// Checks that a caller with these rights may propose a command.

@@ -5,6 +5,7 @@
 
 use super::rules::{Handler, Rules};
 use crate::{
+    audit::entry_for_task,
     error::Obstacle,
     event::Event,
     feasibility::{Locations, check_move, count_allowed_moves},
@@ -31,7 +32,7 @@ pub(crate) fn set(settings: BalanceSettings) -> Handler<'static> {
 pub(crate) fn start_move(step: RebalanceMove) -> Handler<'static> {
     let audit = move |state: &State| {
         let detail = format!("to {}", state.node_name(step.to));
-        AuditEntry::for_task(state, "task.rebalance", step.task).with_detail(detail)
+        entry_for_task(state, "task.rebalance", step.task).with_detail(detail)
     };
     Rules::for_admins(Level::SIXTH, audit).with_effects(move |state| {
         let reject = |Obstacle(reason): Obstacle| {

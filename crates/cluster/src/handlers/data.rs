@@ -7,6 +7,7 @@ use super::{
 };
 use crate::{
     access::{Action, Refusal, Subject, User, find_service_owner},
+    audit::entry_for_volume,
     event::Event,
     ids::NodeId,
     level::Level,
@@ -87,7 +88,7 @@ fn list_concerned_stacks<'a>(state: &'a State, data: &DataId) -> BTreeSet<&'a st
 
 fn describe(state: &State, action: &str, data: &DataId) -> AuditEntry {
     match data {
-        DataId::Volume(name) => AuditEntry::for_volume(state, action, name),
+        DataId::Volume(name) => entry_for_volume(state, action, name),
         DataId::Path(path) => {
             let stacks = Vec::from_iter(list_concerned_stacks(state, data)).join(",");
             AuditEntry::new(action, path.to_string()).in_stack(&stacks)

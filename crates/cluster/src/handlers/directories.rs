@@ -14,13 +14,14 @@ use super::{
 };
 use crate::{
     access::{Action, User},
+    audit::entry_for_service,
     command::DirectoryReport,
     event::Event,
     feasibility::Candidate,
     ids::NodeId,
     level::Level,
     model::{
-        AuditEntry, DesiredState, DirectoryEvidence, DirectoryKey, NodeState, ServiceName, Slot, Task,
+        DesiredState, DirectoryEvidence, DirectoryKey, NodeState, ServiceName, Slot, Task,
         expand::{self, TaskContext},
     },
     state::{Rejection, RejectionKind, State},
@@ -85,7 +86,7 @@ fn find_directory(state: &State, task: &Task, path: &str) -> Option<DirectoryKey
 /// The slot must have no task on another node, unless that node is down.
 pub(crate) fn set_node(service: &ServiceName, slot: u32, node: Option<NodeId>) -> Handler<'_> {
     let check = move |user: User| user.check_service(Action::Deploy, service);
-    let audit = move |state: &State| AuditEntry::for_service(state, "service.use-directories", service);
+    let audit = move |state: &State| entry_for_service(state, "service.use-directories", service);
     Rules::for_users(Level::FIFTH, check, audit).with_effects(move |state| {
         let companions = list_companions(state, service, slot, node.is_some());
         let earlier = list_under_earlier_names(state, service, slot);

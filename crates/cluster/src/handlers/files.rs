@@ -12,11 +12,12 @@ use super::{
     volumes::{backups, csi},
 };
 use crate::{
-    access::{Subject, User},
+    access::{Subject, User, find_owner},
+    audit::entry_for_object,
     command::Command,
     event::Event,
     level::Level,
-    model::{AuditEntry, Blob, FileKind, FileSpec, Release, ServiceSpec, StackSpec, StoredFile},
+    model::{Blob, FileKind, FileSpec, Release, ServiceSpec, StackSpec, StoredFile},
     state::{Rejection, RejectionKind, State, redaction::redact_blob},
 };
 use std::{
@@ -38,8 +39,8 @@ pub(crate) fn store<'a>(
 ) -> Handler<'a> {
     let check = move |user: User| user.check_file(kind, name, labels);
     let audit = move |state: &State| {
-        AuditEntry::for_object(state, &format!("{kind}.store"), name, Subject::File(kind, name))
-            .or_labelled(name, labels)
+        entry_for_object(state, &format!("{kind}.store"), name, Subject::File(kind, name))
+            .or_in_stack(find_owner(name, /* stack */ None, labels))
     };
     let redact = |command: &mut Command| {
         if let Command::StoreFile { data, .. } = command {
@@ -84,7 +85,7 @@ fn check_undeclared(file: &StoredFile) -> Result<(), Rejection> {
 pub(crate) fn label<'a>(kind: FileKind, name: &'a str, labels: &'a BTreeMap<String, String>) -> Handler<'a> {
     let check = move |user: User| user.check_file(kind, name, labels);
     let audit = move |state: &State| {
-        AuditEntry::for_object(state, &format!("{kind}.label"), name, Subject::File(kind, name))
+        entry_for_object(state, &format!("{kind}.label"), name, Subject::File(kind, name))
     };
     Rules::for_users(Level::FOURTH, check, audit).with_effects(move |state| {
         let stored_file = state.file(kind, name);
@@ -112,7 +113,7 @@ fn derive_undeclared_file(state: &State, file: &StoredFile, labels: &BTreeMap<St
 pub(crate) fn remove(kind: FileKind, name: &str) -> Handler<'_> {
     let check = move |user: User| Subject::File(kind, name).check_change(user.state, user.rights);
     let audit = move |state: &State| {
-        AuditEntry::for_object(state, &format!("{kind}.remove"), name, Subject::File(kind, name))
+        entry_for_object(state, &format!("{kind}.remove"), name, Subject::File(kind, name))
     };
     Rules::for_users(Level::THIRD, check, audit).with_effects(move |state| {
         if state.file(kind, name).is_none() {

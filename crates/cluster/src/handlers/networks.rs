@@ -14,10 +14,11 @@ pub(super) mod subnet_pool;
 use super::rules::{EventsResult, Handler, Rules, join_service_names};
 use crate::{
     access::{Subject, User, check_network, find_owner},
+    audit::entry_for_object,
     event::Event,
     ids::ServiceId,
     level::Level,
-    model::{AuditEntry, INGRESS_NETWORK, Network, NetworkDriver, NetworkSpec, Service, ServiceSpec},
+    model::{INGRESS_NETWORK, Network, NetworkDriver, NetworkSpec, Service, ServiceSpec},
     state::{Rejection, State},
 };
 use network_allocator::NetworkAllocator;
@@ -31,8 +32,11 @@ pub(crate) fn create<'a>(name: &'a str, spec: &'a NetworkSpec) -> Handler<'a> {
         check_network(user.state, user.rights, find_owner(name, /* stack */ None, &spec.labels), name, &spec)
     };
     let audit = move |state: &State| {
-        AuditEntry::for_object(state, "network.create", name, Subject::Network(name))
-            .or_labelled(name, &spec.labels)
+        entry_for_object(state, "network.create", name, Subject::Network(name)).or_in_stack(find_owner(
+            name,
+            /* stack */ None,
+            &spec.labels,
+        ))
     };
     Rules::for_users(spec.level(), check, audit).with_effects(move |state| {
         if name == INGRESS_NETWORK {
@@ -70,8 +74,7 @@ fn set_ingress(state: &State, spec: &NetworkSpec) -> EventsResult {
 /// Removes a network, unless a service or a running container uses it.
 pub(crate) fn remove(name: &str) -> Handler<'_> {
     let check = move |user: User| Subject::Network(name).check_change(user.state, user.rights);
-    let audit =
-        move |state: &State| AuditEntry::for_object(state, "network.remove", name, Subject::Network(name));
+    let audit = move |state: &State| entry_for_object(state, "network.remove", name, Subject::Network(name));
     Rules::for_users(Level::THIRD, check, audit).with_effects(move |state| {
         check_name(name)?;
         let network = state.network(name).ok_or_else(|| Rejection::missing("network", name))?;

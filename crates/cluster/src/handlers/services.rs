@@ -34,6 +34,7 @@ use super::{
 };
 use crate::{
     access::{Action, User},
+    audit::entry_for_service,
     event::{Event, NewRollout},
     ids::ServiceId,
     level::Level,
@@ -167,7 +168,7 @@ fn set_spec(service: &Service, mut wanted: ServiceSpec) -> Result<Option<Event>,
 pub(crate) fn remove(name: &ServiceName, volumes: bool) -> Handler<'_> {
     let level = if volumes { Level::FOURTH } else { Level::FIRST };
     let check = move |user: User| user.check_service(Action::Deploy, name);
-    let audit = move |state: &State| AuditEntry::for_service(state, "service.remove", name);
+    let audit = move |state: &State| entry_for_service(state, "service.remove", name);
     Rules::for_users(level, check, audit).with_effects(move |state| {
         let service = find_service(state, name)?;
         // Clients of the Docker Engine API create and remove only services. A stack that exists only for this
@@ -194,7 +195,7 @@ pub(crate) fn scale(replicas: &[(ServiceName, u32)]) -> Handler<'_> {
     let audit = move |state: &State| {
         let parts = replicas
             .iter()
-            .map(|(name, count)| AuditEntry::for_service(state, "", name).with_detail(count.to_string()));
+            .map(|(name, count)| entry_for_service(state, "", name).with_detail(count.to_string()));
         AuditEntry::merge("service.scale", parts)
     };
     Rules::for_users(Level::FIRST, check, audit).with_effects(move |state| {

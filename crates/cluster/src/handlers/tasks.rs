@@ -26,6 +26,7 @@ mod waiting_volumes;
 use super::rules::{Handler, Rules, select_entries};
 use crate::{
     access::{Action, User},
+    audit::entry_for_task,
     command::{NewTask, TaskReport},
     event::Event,
     feasibility::{Candidate, Locations, check_placement_rules, compute_allocation},
@@ -315,10 +316,7 @@ pub(crate) fn set_desired(tasks: &[(TaskId, DesiredState)]) -> Handler<'_> {
     let check =
         move |user: User| tasks.iter().try_for_each(|(task, _)| user.check_task(Action::Restart, *task));
     let audit = move |state: &State| {
-        AuditEntry::merge(
-            "task.restart",
-            tasks.iter().map(|(task, _)| AuditEntry::for_task(state, "", *task)),
-        )
+        AuditEntry::merge("task.restart", tasks.iter().map(|(task, _)| entry_for_task(state, "", *task)))
     };
     Rules::for_users(Level::FIRST, check, audit)
         .with_events(move |state| derive_desired(state, tasks, try_claim_slot))

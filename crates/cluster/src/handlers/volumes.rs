@@ -24,13 +24,13 @@ pub(super) mod volume_moves;
 use super::rules::{EventsResult, Handler, Rules, join_service_names};
 use crate::{
     access::{Action, Subject, User, check_existing_ids, check_volume, find_owner},
+    audit::entry_for_volume,
     command::Command,
     event::Event,
     ids::NodeId,
     level::Level,
     model::{
-        AuditEntry, CsiRole, SIZE_OPTION, Service, ServiceName, StackSpec, Volume, VolumeSpec,
-        expand::has_placeholder,
+        CsiRole, SIZE_OPTION, Service, ServiceName, StackSpec, Volume, VolumeSpec, expand::has_placeholder,
     },
     state::{Rejection, RejectionKind, State, volumes::redact_volume},
 };
@@ -57,7 +57,11 @@ pub(crate) fn create<'a>(name: &'a str, spec: &'a VolumeSpec, node: Option<NodeI
         check_volume(user.state, user.rights, stack, name, &VolumeSpec { external: false, ..spec.clone() })
     };
     let audit = move |state: &State| {
-        AuditEntry::for_volume(state, "volume.create", name).or_labelled(name, &spec.labels)
+        entry_for_volume(state, "volume.create", name).or_in_stack(find_owner(
+            name,
+            /* stack */ None,
+            &spec.labels,
+        ))
     };
     // Not even an admin may name the storage of another CSI volume, which would then have two writers.
     let guard = move |user: User| check_existing_ids(user.state, [(name, spec)].into_iter());
@@ -120,7 +124,7 @@ pub(crate) fn find_volume<'a>(state: &'a State, name: &str) -> Result<&'a Arc<Vo
 /// cannot delete the data now.
 pub(crate) fn remove(name: &str, force: bool) -> Handler<'_> {
     let check = move |user: User| Subject::Volume(name).check_change(user.state, user.rights);
-    let audit = move |state: &State| AuditEntry::for_volume(state, "volume.remove", name);
+    let audit = move |state: &State| entry_for_volume(state, "volume.remove", name);
     Rules::for_users(Level::THIRD, check, audit).with_effects(move |state| {
         let volume = find_volume(state, name)?;
         let services = state.services_using_volume(name);

@@ -3,6 +3,7 @@
 use super::{Blob, is_default};
 use crate::ids::Timestamp;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 /// Something that a caller has done or tried. It contains names, but never values: no secret, environment
 /// value, argument of a command or text of an error. The fields have short stored names, because each change
@@ -87,4 +88,68 @@ pub struct AuditServer {
     pub authorization: Option<Blob>,
     /// Number of the last entry that the server has accepted.
     pub delivered: u64,
+}
+
+/// Longest list or detail in an entry, in bytes.
+pub const MAX_DETAIL_BYTES: usize = 4096;
+
+impl AuditEntry {
+    /// Creates an entry about an object of the whole cluster.
+    pub fn new(action: &str, object: impl Into<String>) -> Self {
+        AuditEntry { action: action.to_owned(), object: object.into(), ..AuditEntry::default() }
+    }
+
+    /// Combines the entries of several objects into one, whose object, detail and stack are lists with
+    /// commas. Each stack is listed once.
+    pub fn merge(action: &str, mut parts: impl Iterator<Item = AuditEntry>) -> Self {
+        let mut merged = AuditEntry { action: action.to_owned(), ..parts.next().unwrap_or_default() };
+        for part in parts {
+            append(&mut merged.object, ",", &part.object);
+            append(&mut merged.detail, ",", &part.detail);
+            if merged.stack.len() < MAX_DETAIL_BYTES
+                && !merged.stack.split(',').any(|stack| stack == part.stack)
+            {
+                append(&mut merged.stack, ",", &part.stack);
+            }
+        }
+        merged
+    }
+
+    /// Sets the stack.
+    pub fn in_stack(self, stack: &str) -> Self {
+        AuditEntry { stack: stack.to_owned(), ..self }
+    }
+
+    /// Sets the detail.
+    #[must_use]
+    pub fn with_detail(self, detail: impl Into<String>) -> Self {
+        AuditEntry { detail: detail.into(), ..self }
+    }
+
+    /// Adds a list to the detail, unless it is empty.
+    pub fn with_names<'a>(mut self, title: &str, names: impl Iterator<Item = &'a str>) -> Self {
+        append(&mut self.detail, "; ", &list_names(title, names));
+        self
+    }
+
+    /// Sets the stack of an entry that has none, because its object does not exist yet.
+    #[must_use]
+    pub fn or_in_stack(self, stack: &str) -> Self {
+        if self.stack.is_empty() { self.in_stack(stack) } else { self }
+    }
+}
+
+fn append(list: &mut String, separator: &str, item: &str) {
+    if !item.is_empty() {
+        if !list.is_empty() {
+            list.push_str(separator);
+        }
+        list.push_str(item);
+    }
+}
+
+/// Returns `title a, b`, or an empty text without names.
+pub fn list_names<'a>(title: &str, names: impl Iterator<Item = &'a str>) -> String {
+    let names: BTreeSet<&str> = names.collect();
+    if names.is_empty() { String::new() } else { format!("{title} {}", Vec::from_iter(names).join(", ")) }
 }

@@ -2,7 +2,7 @@
 //! of the last ones.
 
 use super::{
-    Author, Blob, RUN_STACK, Schedule, Volume, VolumeSpec,
+    Author, Blob, ContainerSpec, RUN_STACK, Schedule, ServiceName, Volume, VolumeSpec,
     expand::{has_placeholder, may_expand_to},
     find_volume_owner, is_default, is_directory_volume,
 };
@@ -11,7 +11,7 @@ use crate::{
     level::Level,
 };
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, path::Path, sync::Arc};
 
 /// Purposes of the secrets of a repository. The first one is required.
 pub const REPOSITORY_SECRETS: [&str; 5] = ["password", "access_key", "secret_key", "ssh_key", "known_hosts"];
@@ -84,6 +84,19 @@ impl Volume {
             }
         };
         is_own && !self.removing && self.spec.is_directory() && self.spec.directory.is_none()
+    }
+
+    /// Returns the host path for which the volume stands in.
+    #[must_use]
+    pub fn find_represented_path(&self) -> Option<&str> {
+        if self.backups.is_stand_in { self.spec.find_node_path() } else { None }
+    }
+
+    /// Returns whether the volume stands in for a bind mount that a service has with `container`.
+    pub fn stands_in_for(&self, service: &ServiceName, container: &ContainerSpec) -> bool {
+        let Some(path) = self.find_represented_path() else { return false };
+        let mut sources = container.list_mounted_directories();
+        self.stack.as_ref() == Some(&service.stack) && sources.any(|own| Path::new(own).starts_with(path))
     }
 }
 

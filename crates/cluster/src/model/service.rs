@@ -399,6 +399,28 @@ impl Service {
         let container = self.templates.get(&version).map(|template| &template.spec.container);
         container.is_some_and(|container| container.writes_data() || self.has_image_volumes(container))
     }
+
+    /// Returns whether the steps of one template version also serve the other. A restart is no new version
+    /// for them, as with `docker compose restart`.
+    pub fn has_same_steps(&self, first: u64, second: u64) -> bool {
+        let templates = self.templates.get(&first).zip(self.templates.get(&second));
+        first == second || templates.is_some_and(|(first, second)| first.spec.has_same_settings(&second.spec))
+    }
+
+    /// Returns whether a template version has steps of `pre_start`.
+    pub fn has_pre_start(&self, version: u64) -> bool {
+        self.templates
+            .get(&version)
+            .is_some_and(|template| !template.spec.container.hooks.pre_start.is_empty())
+    }
+
+    /// Returns whether the service may have a task that leaves data to another service.
+    pub fn may_leave_data(&self) -> bool {
+        let mounts = &self.spec.template.container.mounts;
+        self.templates.iter().any(|(version, template)| {
+            (self.removing || template.spec.container.mounts != *mounts) && self.writes_data(*version)
+        })
+    }
 }
 
 /// Version of a service's template.

@@ -204,6 +204,18 @@ impl Task {
         }
         container.networks.get(network)?.address
     }
+
+    /// Returns whether the task was stopped because a user has restarted it or its service.
+    #[must_use]
+    pub fn ends_by_restart(&self) -> bool {
+        self.stop_reason == Some(StopReason::Restarted) && !self.status.hindrances.ended_with_machine
+    }
+
+    /// Returns whether the task runs, and its node waits for none of its ports.
+    #[must_use]
+    pub fn is_listening(&self) -> bool {
+        self.status.state == TaskState::Running && !self.status.hindrances.is_not_listening
+    }
 }
 
 /// Position of a service that a task fills. The tasks of a slot replace one another.

@@ -5,7 +5,7 @@ use crate::{
     access::find_volume_owner,
     backup::{Coverage, Omission, assess_coverage, find_backup_policy, list_omitted_paths, name_stand_in},
     ids::Timestamp,
-    model::{BackupHistory, DataId, NoticeId, NoticeKind, Volume},
+    model::{DataId, NoticeId, NoticeKind, Volume},
     state::{State, VolumeUsers},
 };
 use std::collections::BTreeSet;
@@ -108,13 +108,4 @@ fn describe_same_disk(state: &State, volume: &Volume) -> Option<String> {
         state.cluster_repository().and_then(|repository| repository.history.find_same_disk_warning());
     let is_said = policy.uses_cluster_repository() && of_cluster.is_some();
     (!is_said).then(|| format!("volume {}: {warning}", volume.name))
-}
-
-impl BackupHistory {
-    /// Returns the warning that the last good backup is on the disk that has the data.
-    #[must_use]
-    pub fn find_same_disk_warning(&self) -> Option<&str> {
-        let warnings = self.last_good.as_ref()?.warnings.as_deref()?;
-        Some(warnings.same_disk.as_str()).filter(|text| !text.is_empty())
-    }
 }

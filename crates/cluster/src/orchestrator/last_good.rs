@@ -3,7 +3,7 @@
 
 use super::context::Context;
 use crate::{
-    access::check_foreign_volumes,
+    access::{Rights, check_foreign_volumes},
     command::Command,
     handlers::{check_command, check_quotas},
     model::{Baseline, DataId, DataRecord, Progress, Service, Slot, TaskTemplate, expand::has_placeholder},
@@ -137,8 +137,9 @@ pub(super) fn may_return(state: &State, service: &Service, version: u64) -> bool
         last.is_some_and(|(release, _)| release.commit.is_some())
     });
     let source = if is_commit { state.find_source_of(stack) } else { None };
-    let of_author = (!service.spec.author.is_admin()).then(|| service.spec.author.to_rights());
-    let mut all_rights = of_author.into_iter().chain(source.map(|source| source.find_rights(state, stack)));
+    let of_author = (!service.spec.author.is_admin()).then(|| Rights::of_author(&service.spec.author));
+    let mut all_rights =
+        of_author.into_iter().chain(source.map(|source| Rights::of_source(state, source, stack)));
     all_rights.all(|rights| check_command(state, &rights, &command).is_ok())
         && check_foreign_volumes(state, &command).is_ok()
         && check_quotas(state, &command).is_ok()

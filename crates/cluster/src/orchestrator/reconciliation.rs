@@ -205,12 +205,11 @@ impl ReconciliationBuilder {
     }
 }
 
-impl ReconcileQueue {
-    /// Adds the times at which `changes` request another reconciliation.
-    pub fn add_later_reconciliations(&mut self, changes: &Reconciliation) {
-        for (service, at) in &changes.later_reconciliations {
-            let earliest = self.later.entry(*service).or_insert(*at);
-            *earliest = (*earliest).min(*at);
+impl Reconciliation {
+    /// Adds the times at which it requests another reconciliation to `queue`.
+    pub fn queue_later_reconciliations(&self, queue: &mut ReconcileQueue) {
+        for (service, at) in &self.later_reconciliations {
+            queue.add_later(*service, *at);
         }
     }
 }

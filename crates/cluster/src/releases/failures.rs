@@ -185,6 +185,6 @@ fn list_rights(scope: Scope<'_>) -> Vec<Rights> {
     }
     let has_commit = releases().any(|release| release.commit.is_some());
     let source = state.find_source_of(&stack.name).filter(|_| has_commit);
-    let of_source = source.map(|source| source.find_rights(state, &stack.name));
-    authors.into_iter().map(Author::to_rights).chain(of_source).collect()
+    let of_source = source.map(|source| Rights::of_source(state, source, &stack.name));
+    authors.into_iter().map(Rights::of_author).chain(of_source).collect()
 }

@@ -9,7 +9,8 @@
 
 use super::joint_rollback::{choose_rollback_version, plan_joint_rollback};
 use crate::{
-    access::{Action, Refusal, User, is_route_label, limit_routes},
+    access::{Action, Refusal, Rights, User, is_route_label, limit_routes},
+    audit::entry_for_service,
     command::Command,
     directories::mount_current_volumes,
     event::{Event, NewRollout},
@@ -21,8 +22,7 @@ use crate::{
     },
     level::Level,
     model::{
-        AuditEntry, Baseline, ReleaseOrigin, RollbackCause, Rollout, RolloutState, Service, ServiceName,
-        ServiceSpec,
+        Baseline, ReleaseOrigin, RollbackCause, Rollout, RolloutState, Service, ServiceName, ServiceSpec,
     },
     planted_bugs::{self, Bug},
     state::{Rejection, State, apply, dependency::is_one_shot, services::failed_task::find_failed_task},
@@ -41,7 +41,7 @@ enum Cause<'a> {
 /// Rolls a service back to the template version `to`, or by default to the previous version.
 pub(crate) fn undo(name: &ServiceName, to: Option<u64>) -> Handler<'_> {
     let check = move |user: User| user.check_rollback(name, to);
-    let audit = move |state: &State| AuditEntry::for_service(state, "service.undo", name);
+    let audit = move |state: &State| entry_for_service(state, "service.undo", name);
     Rules::for_users(Level::FIRST, check, audit).with_effects(move |state| {
         let service = find_service(state, name)?;
         if to.is_none() && is_undone(state, service) {
@@ -279,7 +279,7 @@ pub(crate) fn check_automatic_rollback(state: &State, service: &Service, to: u64
     }
     let to = choose_rollback_version(state, service, to);
     let command = Command::UndoRollout { service: service.name.clone(), to: Some(to) };
-    check_command(state, &author.to_rights(), &command)
+    check_command(state, &Rights::of_author(author), &command)
 }
 
 impl User<'_> {

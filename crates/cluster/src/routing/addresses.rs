@@ -156,7 +156,7 @@ fn mark_excess(state: &State, routing: &Routing, hosts: &mut [ManagedHost]) {
     for source in &routing.sources {
         let author = state.service_named(&source.service).map(|service| &service.spec.author);
         let Some(author) = author.filter(|author| !author.is_admin()) else { continue };
-        let rights = author.to_rights();
+        let rights = Rights::of_author(author);
         if rights.list_patterns(Action::Deploy).all(|pattern| pattern.to_string() != "*") {
             authors.extend(source.router.rule.list_hosts().into_iter().map(|host| (host, rights.clone())));
         }

@@ -3,7 +3,7 @@
 //! data stays for the time in the source's setting `keep_preview_data`.
 
 use crate::{
-    access::Action,
+    access::{Action, Rights},
     command::{Command, SourceChange},
     handlers::derive_events,
     ids::{Millis, Timestamp},
@@ -26,7 +26,8 @@ pub fn plan_cleanups(state: &State, source: &Source, now: Timestamp) -> Vec<Sour
             let is_removable = |name: &Arc<str>| {
                 derive_events(state, &Command::RemoveVolume { name: name.to_string(), force: false }).is_ok()
             };
-            source.find_rights(state, stack).allows(Action::Deploy, stack) && volumes.iter().all(is_removable)
+            Rights::of_source(state, source, stack).allows(Action::Deploy, stack)
+                && volumes.iter().all(is_removable)
         }
         Some(Cleanup::Forget) => true,
         None => false,

@@ -5,6 +5,7 @@
 
 use super::verdict::{CommitVerdict, Status, TimeLimit, find_progress, summarize};
 use crate::{
+    access::Rights,
     canary,
     command::DeploymentStep,
     current_tasks::CurrentTasks,
@@ -112,7 +113,7 @@ fn plan_failure(
         }
         Some(fallback) => {
             let command = state.plan_return(fallback);
-            let checked = check_command(state, &source.find_rights(state, name), &command);
+            let checked = check_command(state, &Rights::of_source(state, source, name), &command);
             match checked.and_then(|()| check_quotas(state, &command)) {
                 Ok(()) => {
                     return DeploymentStep::Fail {

@@ -6,7 +6,7 @@
 
 use super::{previews::compute_preview_names, settings::is_reference};
 use crate::{
-    access::Action,
+    access::{Action, Rights},
     command::{PollResult, SourceChange},
     model::{Revision, Source, SourceSpec},
     state::State,
@@ -137,8 +137,10 @@ fn select_commits(state: &State, source: &Source, listing: &Listing) -> Result<P
     // A preview that is missing in the result is removed. So it stays in the result if the source's author
     // may not remove it.
     for (name, known) in &source.stacks {
-        let is_protected =
-            || state.stack(name).is_some() && !source.find_rights(state, name).allows(Action::Deploy, name);
+        let is_protected = || {
+            state.stack(name).is_some()
+                && !Rights::of_source(state, source, name).allows(Action::Deploy, name)
+        };
         if let Some(last) = known.deployments.last()
             && !stacks.contains_key(&**name)
             && is_protected()

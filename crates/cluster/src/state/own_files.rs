@@ -13,14 +13,6 @@ use crate::{
     model::{DesiredState, Node, ReleaseOrigin, Service, StopReason, Task, TaskState, TroubleCause},
 };
 
-impl Task {
-    /// Returns whether the task was stopped because a user has restarted it or its service.
-    #[must_use]
-    pub fn ends_by_restart(&self) -> bool {
-        self.stop_reason == Some(StopReason::Restarted) && !self.status.hindrances.ended_with_machine
-    }
-}
-
 impl State {
     /// Returns whether a task has yet to start, and deletes the files that it takes over if they fill the
     /// disk. The last task of its slot may have ended long before.

@@ -16,14 +16,6 @@ use crate::{
 };
 use std::sync::Arc;
 
-impl Task {
-    /// Returns whether the task runs, and its node waits for none of its ports.
-    #[must_use]
-    pub fn is_listening(&self) -> bool {
-        self.status.state == TaskState::Running && !self.status.hindrances.is_not_listening
-    }
-}
-
 impl State {
     /// Returns the point of the last release of a service's stack.
     fn find_point_of(&self, service: &Service) -> Option<&RestorePoint> {

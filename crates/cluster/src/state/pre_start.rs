@@ -77,19 +77,3 @@ impl State {
         }
     }
 }
-
-impl Service {
-    /// Returns whether the steps of one template version also serve the other. A restart is no new version
-    /// for them, as with `docker compose restart`.
-    fn has_same_steps(&self, first: u64, second: u64) -> bool {
-        let templates = self.templates.get(&first).zip(self.templates.get(&second));
-        first == second || templates.is_some_and(|(first, second)| first.spec.has_same_settings(&second.spec))
-    }
-
-    /// Returns whether a template version has steps of `pre_start`.
-    pub(crate) fn has_pre_start(&self, version: u64) -> bool {
-        self.templates
-            .get(&version)
-            .is_some_and(|template| !template.spec.container.hooks.pre_start.is_empty())
-    }
-}

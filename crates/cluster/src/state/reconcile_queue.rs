@@ -40,7 +40,7 @@ pub struct ReconcileQueue {
     /// Services to reconcile now.
     pub(crate) services: BTreeSet<ServiceId>,
     /// Services to reconcile at a later time.
-    pub(crate) later: BTreeMap<ServiceId, Timestamp>,
+    pub(super) later: BTreeMap<ServiceId, Timestamp>,
 }
 
 impl ReconcileQueue {
@@ -206,5 +206,11 @@ impl ReconcileQueue {
                 self.add_dependencies_being_removed(state, service);
             }
         }
+    }
+
+    /// Adds a time at which a service is reconciled, unless it has an earlier one.
+    pub fn add_later(&mut self, service: ServiceId, at: Timestamp) {
+        let earliest = self.later.entry(service).or_insert(at);
+        *earliest = (*earliest).min(at);
     }
 }

@@ -12,16 +12,6 @@ use crate::{
 };
 use std::{collections::BTreeSet, ops::Range, sync::Arc};
 
-impl Service {
-    /// Returns whether the service may have a task that leaves data to another service.
-    pub(super) fn may_leave_data(&self) -> bool {
-        let mounts = &self.spec.template.container.mounts;
-        self.templates.iter().any(|(version, template)| {
-            (self.removing || template.spec.container.mounts != *mounts) && self.writes_data(*version)
-        })
-    }
-}
-
 /// Returns the time in which a task has run, by the controllers' clock, as far as the state still tells.
 fn find_run_time(task: &Task) -> Option<Range<Timestamp>> {
     let status = &task.status;

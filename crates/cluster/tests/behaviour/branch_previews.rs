@@ -66,7 +66,7 @@ fn create_spec(name: &str, web: ServiceSpec) -> StackSpec {
 /// Takes the files of a branch to its stack, as the leader does.
 fn deploy(world: &mut World, mut spec: StackSpec) -> Result<(), String> {
     let source = read_source(world);
-    let rights = source.find_rights(&world.state, PREVIEW);
+    let rights = Rights::of_source(&world.state, source, PREVIEW);
     adapt_for_preview("shop", &mut spec).map_err(|obstacle| obstacle.0)?;
     separate_networks(&world.state, &mut spec);
     for service in spec.services.values_mut() {
@@ -115,7 +115,7 @@ fn create_routed(name: &str, labels: &[(&str, &str)]) -> StackSpec {
 fn the_preview_of_an_admins_source_has_no_rights_beyond_its_stack() {
     let mut world = start(None);
     assert_eq!(
-        read_source(&world).find_rights(&world.state, PREVIEW).to_string(),
+        Rights::of_source(&world.state, &read_source(&world), PREVIEW).to_string(),
         format!("deploy:{PREVIEW}")
     );
     let roles =

@@ -12,6 +12,7 @@ use wharf_cluster::{
     command::Command,
     ids::NodeId,
     model::{DeletedVolumeReport, StackSpec, TRUST_LABEL, VolumeSpec},
+    preview::deleted_namesakes::describe_deleted_namesakes,
     state::KeepObstacle,
 };
 
@@ -167,7 +168,7 @@ fn the_way_back_is_named_before_and_after_a_new_volume_takes_the_name() {
     let volumes = [(VOLUME.to_owned(), VolumeSpec::default())].into();
     let spec = StackSpec { name: "shop".to_owned(), volumes, ..StackSpec::default() };
     let warn = |world: &World, roles: &str| {
-        world.state.describe_deleted_namesakes(&parse_rights(roles), /* account */ None, &spec).concat()
+        describe_deleted_namesakes(&world.state, &parse_rights(roles), /* account */ None, &spec).concat()
     };
     assert!(warn(&world, "admin").ends_with("wharf volume undelete shop_data"));
     assert_eq!(warn(&world, "deploy:shop"), "");

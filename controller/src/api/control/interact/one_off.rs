@@ -62,7 +62,7 @@ pub(super) async fn assign_deployer(
     call.prepare_spec(state, Some(origin), spec, &BTreeMap::new(), SocketUpdate::Partial)?;
     if call.rights().is_admin() {
         let template = service.templates.get(&service.template_version);
-        spec.author = wharf_cluster::model::Author::of_writer(state, call.rights());
+        spec.author = call.rights().to_writer(state);
         if let Some(template) = template {
             spec.author.share_with(&template.author);
         }

@@ -7,6 +7,7 @@
 //! through a channel when the source changes, and ends it by dropping the channel.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use wharf_cluster::access::Rights;
 
 use anyhow::{Context, Result};
 use backon::{BackoffBuilder, ExponentialBuilder};
@@ -248,7 +249,7 @@ async fn call(core: &Core, name: &str, url: Url, body: Option<&Value>) -> Result
     let token =
         token.map_err(|status| anyhow::anyhow!("{}", status.message()))?.context("the token was removed")?;
     let token = String::from_utf8_lossy(&token).trim().to_owned();
-    let rights = source.author.find_rights(&cluster);
+    let rights = Rights::of_delegate(&cluster, &source.author);
     let server = url.origin().ascii_serialization();
     let method = if body.is_some() { Method::POST } else { Method::GET };
     // This checks that the source's author may make the controller connect to the server.

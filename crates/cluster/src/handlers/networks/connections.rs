@@ -10,12 +10,13 @@ use super::{
 };
 use crate::{
     access::{Action, Subject, User, find_service_owner},
+    audit::entry_for_task,
     event::Event,
     feasibility::NodeSubnets,
     handlers::rules::{Handler, Rules},
     ids::TaskId,
     level::Level,
-    model::{AuditEntry, NetworkMode, Node, RUN_STACK, Service, Task, TaskState, TaskTemplate},
+    model::{NetworkMode, Node, RUN_STACK, Service, Task, TaskState, TaskTemplate},
     state::{Absence, Rejection, RejectionKind, State, complete_advice},
 };
 use std::{net::Ipv4Addr, sync::Arc};
@@ -54,7 +55,7 @@ pub(crate) fn connect<'a>(
             .map_or(RUN_STACK, |service| find_service_owner(&service.name, &service.spec));
         Subject::Network(network).check_use(user.state, user.rights, stack)
     };
-    let audit = move |state: &State| AuditEntry::for_task(state, "task.connect", task).with_detail(network);
+    let audit = move |state: &State| entry_for_task(state, "task.connect", task).with_detail(network);
     Rules::for_users(level, check, audit).with_effects(move |state| {
         // This rejects the reserved network `ingress`.
         check_name(network)?;
@@ -120,8 +121,7 @@ pub(crate) fn connect<'a>(
 /// Disconnects a task from a network. Its service leaves the network too, if it no longer needs it.
 pub(crate) fn disconnect(task: TaskId, network: &str) -> Handler<'_> {
     let check = move |user: User| user.check_task(Action::Deploy, task);
-    let audit =
-        move |state: &State| AuditEntry::for_task(state, "task.disconnect", task).with_detail(network);
+    let audit = move |state: &State| entry_for_task(state, "task.disconnect", task).with_detail(network);
     Rules::for_users(Level::THIRD, check, audit).with_effects(move |state| {
         check_name(network)?;
         let connected = find_connectable_task(state, task)?;

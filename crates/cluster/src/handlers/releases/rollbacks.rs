@@ -3,6 +3,7 @@
 use super::{derive_failure, derive_pause, recording::record};
 use crate::{
     access::{Action, Refusal, User},
+    audit::entry_for_service,
     command::{Command, Failure, Rollback, UnstartedImage},
     event::{Event, NewRollout},
     handlers::{
@@ -30,7 +31,7 @@ pub(crate) fn roll_back(rollback: &Rollback) -> Handler<'_> {
     let stack = rollback.spec.name.as_str();
     let check = move |user: User| check_rights(user, rollback);
     let audit = move |state: &State| match &rollback.named {
-        Some(name) => AuditEntry::for_service(state, "service.undo", &ServiceName::new(stack, name)),
+        Some(name) => entry_for_service(state, "service.undo", &ServiceName::new(stack, name)),
         None => AuditEntry::new("stack.undo", stack).in_stack(stack),
     };
     let level = if rollback.restores.is_some() { Level::RESTORE_POINTS } else { Level::RELEASES };

@@ -7,6 +7,7 @@
 use super::{derive_rollout_state, find_service};
 use crate::{
     access::{Action, User},
+    audit::entry_for_service,
     command::Rollback,
     event::Event,
     handlers::{
@@ -18,14 +19,14 @@ use crate::{
     },
     ids::ServiceId,
     level::Level,
-    model::{AuditEntry, CanaryVerdict, Rollout, RolloutState, Service, ServiceName},
+    model::{CanaryVerdict, Rollout, RolloutState, Service, ServiceName},
     state::{Rejection, State, services::canaries::list_other_versions},
 };
 use std::sync::Arc;
 
 pub(crate) fn promote(name: &ServiceName) -> Handler<'_> {
     let check = move |user: User| user.check_service(Action::Deploy, name);
-    let audit = move |state: &State| AuditEntry::for_service(state, "service.promote", name);
+    let audit = move |state: &State| entry_for_service(state, "service.promote", name);
     Rules::for_users(Level::SIXTH, check, audit).with_effects(move |state| {
         let service = find_service(state, name)?;
         match &service.rollout {

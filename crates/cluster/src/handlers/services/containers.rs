@@ -5,6 +5,7 @@
 
 use crate::{
     access::{Action, User, check_rename},
+    audit::entry_for_service,
     event::Event,
     handlers::rules::{Handler, Rules},
     ids::ServiceId,
@@ -23,7 +24,7 @@ pub(crate) fn rename(id: ServiceId, name: &str) -> Handler<'_> {
     let audit = move |state: &State| {
         let entry = state.service(id).map_or_else(
             || AuditEntry::new("container.rename", id.to_string()),
-            |found| AuditEntry::for_service(state, "container.rename", &found.name),
+            |found| entry_for_service(state, "container.rename", &found.name),
         );
         entry.with_detail(format!("to {name}"))
     };

@@ -10,6 +10,7 @@
 use super::{replace_spec, restart_dependents, update_stack_versions};
 use crate::{
     access::{Action, User, are_updates_guarded},
+    audit::entry_for_service,
     event::Event,
     handlers::{
         releases::recording::record_release,
@@ -132,7 +133,7 @@ pub(crate) fn update<'a>(
     let audit = move |state: &State| match state.service(follower_id) {
         Some(service) => {
             let others = companions.iter().filter_map(|(id, _)| state.service(*id));
-            AuditEntry::for_service(state, "service.update-image", &service.name)
+            entry_for_service(state, "service.update-image", &service.name)
                 .with_detail(image)
                 .with_names("also updates", others.map(|other| &*other.name.service))
         }

@@ -10,6 +10,7 @@ use super::{
 };
 use crate::{
     access::User,
+    audit::entry_for_service,
     handlers::{
         releases::recording::record_release,
         rules::{EventsResult, Handler, Rules},
@@ -47,10 +48,7 @@ fn create_rules<'a>(level: Level, names: Vec<ServiceName>) -> Rules<'a> {
     let checked = names.clone();
     let check = move |user: User| checked.iter().try_for_each(|name| user.check_restart(name));
     let audit = move |state: &State| {
-        AuditEntry::merge(
-            "service.restart",
-            names.iter().map(|name| AuditEntry::for_service(state, "", name)),
-        )
+        AuditEntry::merge("service.restart", names.iter().map(|name| entry_for_service(state, "", name)))
     };
     Rules::for_users(level, check, audit)
 }

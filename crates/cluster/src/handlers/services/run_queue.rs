@@ -10,6 +10,7 @@
 use super::{executions::new_execution, find_service};
 use crate::{
     access::{Action, User},
+    audit::entry_for_service,
     command::NewTask,
     event::Event,
     handlers::{
@@ -18,10 +19,7 @@ use crate::{
     },
     ids::ServiceId,
     level::Level,
-    model::{
-        AuditEntry, DesiredState, Execution, ExecutionState, MAX_WAITING_RUNS, Service, ServiceName, Slot,
-        Values,
-    },
+    model::{DesiredState, Execution, ExecutionState, MAX_WAITING_RUNS, Service, ServiceName, Slot, Values},
     state::{Rejection, RejectionKind, State},
 };
 use std::{collections::BTreeSet, sync::Arc};
@@ -30,8 +28,7 @@ use std::{collections::BTreeSet, sync::Arc};
 pub(crate) fn queue<'a>(name: &'a ServiceName, values: &'a Values) -> Handler<'a> {
     let check = move |user: User| user.check_restart(name);
     let audit = move |state: &State| {
-        AuditEntry::for_service(state, "job.start", name)
-            .with_names("sets", values.keys().map(String::as_str))
+        entry_for_service(state, "job.start", name).with_names("sets", values.keys().map(String::as_str))
     };
     Rules::for_users(Level::SIXTH, check, audit).with_effects(move |state| {
         let job = find_job(state, name)?;
@@ -65,8 +62,7 @@ pub(crate) fn cancel<'a>(name: &'a ServiceName, numbers: &'a BTreeSet<u64>) -> H
     let check = move |user: User| user.check_service(Action::Restart, name);
     let audit = move |state: &State| {
         let numbers = Vec::from_iter(numbers.iter().map(u64::to_string));
-        AuditEntry::for_service(state, "job.cancel", name)
-            .with_names("runs", numbers.iter().map(String::as_str))
+        entry_for_service(state, "job.cancel", name).with_names("runs", numbers.iter().map(String::as_str))
     };
     Rules::for_users(Level::SIXTH, check, audit).with_effects(move |state| {
         let job = find_job(state, name)?;

@@ -6,6 +6,7 @@
 
 use crate::{
     access::User,
+    audit::entry_for_spec,
     event::Event,
     feasibility::{Candidate, Locations, compute_allocation},
     handlers::{
@@ -16,8 +17,7 @@ use crate::{
     ids::{NodeId, ServiceId, TaskId},
     level::Level,
     model::{
-        AuditEntry, DesiredState, Mode, RUN_STACK, Service, ServiceName, ServiceSpec, Slot,
-        expand::has_placeholder,
+        DesiredState, Mode, RUN_STACK, Service, ServiceName, ServiceSpec, Slot, expand::has_placeholder,
     },
     state::{Rejection, RejectionKind, State},
 };
@@ -43,7 +43,7 @@ pub(crate) fn run<'a>(name: &'a str, spec: &'a Arc<ServiceSpec>, node: Option<No
     let audit = move |_: &State| {
         let action =
             if spec.template.container.is_standalone() { "container.create" } else { "container.run" };
-        AuditEntry::for_spec(action, &ServiceName::new(RUN_STACK, name), spec)
+        entry_for_spec(action, &ServiceName::new(RUN_STACK, name), spec)
     };
     Rules::for_users(spec.level().max(Level::THIRD), check, audit).with_effects(move |state| {
         let NewRun { service, task, spec, mut events } = create(state, name, spec)?;

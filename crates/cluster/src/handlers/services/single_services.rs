@@ -6,6 +6,7 @@
 
 use crate::{
     access::{Action, User, find_operation},
+    audit::entry_for_spec,
     event::Event,
     handlers::{
         networks::{network_allocator::NetworkAllocator, ports},
@@ -16,9 +17,7 @@ use crate::{
     },
     ids::ServiceId,
     level::Level,
-    model::{
-        AuditEntry, FileUse, RUN_STACK, ReleaseOrigin, Service, ServiceName, ServiceSpec, count_replicas,
-    },
+    model::{FileUse, RUN_STACK, ReleaseOrigin, Service, ServiceName, ServiceSpec, count_replicas},
     state::{Rejection, State},
 };
 use std::{collections::BTreeMap, sync::Arc};
@@ -43,7 +42,7 @@ pub(crate) fn apply<'a>(name: &'a ServiceName, spec: &'a ServiceSpec, expected_v
         user.check_service(Action::Deploy, name)?;
         user.check_single_spec(name, spec)
     };
-    let audit = move |_: &State| AuditEntry::for_spec("service.apply", name, spec);
+    let audit = move |_: &State| entry_for_spec("service.apply", name, spec);
     Rules::for_users(spec.level().max(Level::FOURTH), check, audit).with_effects(move |state| {
         let existing = state.service_named(name);
         check_version(name, existing.map(|service| &**service), expected_version)?;

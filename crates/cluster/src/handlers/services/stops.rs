@@ -4,6 +4,7 @@
 use super::{find_service, runs::check_not_a_run, update_stack_versions};
 use crate::{
     access::{Action, User, check_late_permits},
+    audit::entry_for_service,
     event::Event,
     handlers::rules::{Handler, Rules},
     level::Level,
@@ -28,8 +29,7 @@ pub(crate) fn switch<'a>(stack: &'a str, names: &'a [String], switch: Switch) ->
         if names.is_empty() {
             return AuditEntry::new(&format!("stack.{verb}"), stack).in_stack(stack);
         }
-        let parts =
-            names.iter().map(|name| AuditEntry::for_service(state, "", &ServiceName::new(stack, name)));
+        let parts = names.iter().map(|name| entry_for_service(state, "", &ServiceName::new(stack, name)));
         AuditEntry::merge(&format!("service.{verb}"), parts)
     };
     Rules::for_users(Level::STOPS, check, audit).with_effects(move |state| {

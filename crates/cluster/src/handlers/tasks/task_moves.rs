@@ -10,6 +10,7 @@
 
 use crate::{
     access::{Action, User},
+    audit::entry_for_task,
     event::Event,
     feasibility::{Candidate, Locations, Reason, compute_allocation},
     handlers::{
@@ -20,7 +21,7 @@ use crate::{
     ids::{NodeId, TaskId},
     level::Level,
     model::{
-        Allocation, AuditEntry, Availability, ContainerPhase, ContainerSpec, DesiredState, Mode, MountKind,
+        Allocation, Availability, ContainerPhase, ContainerSpec, DesiredState, Mode, MountKind,
         NetworkDriver, Node, NodeState, Service, Task, TaskMove, TaskState, TaskTemplate, VolumeMove,
         local_name::creating_node,
     },
@@ -49,7 +50,7 @@ struct Placement {
 pub(crate) fn start(id: TaskId, to: NodeId) -> Handler<'static> {
     let check = move |user: User| user.check_task(Action::Deploy, id);
     let audit = move |state: &State| {
-        AuditEntry::for_task(state, "task.move", id).with_detail(format!("to {}", state.node_name(to)))
+        entry_for_task(state, "task.move", id).with_detail(format!("to {}", state.node_name(to)))
     };
     Rules::for_users(Level::FIFTH, check, audit).with_effects(move |state| {
         let running = RunningTask::find(state, id)?;
@@ -114,7 +115,7 @@ pub(crate) fn finish(id: TaskId, number: u64, complete: bool) -> Handler<'static
 pub(crate) fn restart_on(id: TaskId, node: NodeId) -> Handler<'static> {
     let check = move |user: User| user.check_task(Action::Deploy, id);
     let audit = move |state: &State| {
-        AuditEntry::for_task(state, "task.move", id).with_detail(format!("to {}", state.node_name(node)))
+        entry_for_task(state, "task.move", id).with_detail(format!("to {}", state.node_name(node)))
     };
     Rules::for_users(Level::FIFTH, check, audit).with_effects(move |state| {
         let running = RunningTask::find(state, id)?;

@@ -4,6 +4,7 @@
 use super::find_volume;
 use crate::{
     access::{Action, Rights, Subject, User, check_volume},
+    audit::entry_for_volume,
     event::Event,
     handlers::rules::{Handler, Rules},
     ids::{NodeId, Timestamp},
@@ -45,7 +46,7 @@ impl State {
 /// Removes a volume, whose nodes keep its data if they can. Otherwise, `force` works as for a removal.
 pub(crate) fn delete(name: &str, force: bool) -> Handler<'_> {
     let check = move |user: User| Subject::Volume(name).check_change(user.state, user.rights);
-    let audit = move |state: &State| AuditEntry::for_volume(state, "volume.remove", name);
+    let audit = move |state: &State| entry_for_volume(state, "volume.remove", name);
     Rules::for_users(Level::DELETED_VOLUMES, check, audit).with_effects(move |state| {
         let volume = find_volume(state, name)?;
         let removal = super::remove(name, /* force */ true).derive_events(state);

@@ -14,6 +14,7 @@
 use super::{backups, find_volume, project_directories, stand_ins, standbys};
 use crate::{
     access::{Subject, User, check_volume},
+    audit::entry_for_volume,
     event::Event,
     handlers::{
         data::accept_present,
@@ -23,10 +24,7 @@ use crate::{
     },
     ids::NodeId,
     level::Level,
-    model::{
-        AuditEntry, DataId, DesiredState, Node, NodeState, RUN_STACK, Slot, StandbyPhase, Task, Volume,
-        VolumeSpec,
-    },
+    model::{DataId, DesiredState, Node, NodeState, RUN_STACK, Slot, StandbyPhase, Task, Volume, VolumeSpec},
     state::{
         Rejection, RejectionKind, State,
         volumes::{check_not_moved_or_held, check_users_start_again},
@@ -155,7 +153,7 @@ fn handle_missing_volumes(state: &State, id: NodeId, held: &BTreeSet<Arc<str>>) 
 pub(crate) fn remove(name: &str, id: NodeId) -> Handler<'_> {
     let check = move |user: User| Subject::Volume(name).check_change(user.state, user.rights);
     let audit = move |state: &State| {
-        AuditEntry::for_volume(state, "volume.remove-copy", name).with_detail(state.node_name(id))
+        entry_for_volume(state, "volume.remove-copy", name).with_detail(state.node_name(id))
     };
     Rules::for_users(Level::FOURTH, check, audit).with_effects(move |state| {
         let volume = find_volume(state, name)?;
@@ -214,9 +212,8 @@ pub(crate) fn set_node(name: &str, id: NodeId) -> Handler<'_> {
         // The new volume has no label, and its name may be one that another stack needs.
         None => check_volume(user.state, user.rights, RUN_STACK, name, &VolumeSpec::default()),
     };
-    let audit = move |state: &State| {
-        AuditEntry::for_volume(state, "volume.use", name).with_detail(state.node_name(id))
-    };
+    let audit =
+        move |state: &State| entry_for_volume(state, "volume.use", name).with_detail(state.node_name(id));
     Rules::for_users(Level::FOURTH, check, audit).with_effects(move |state| {
         let node = find_node(state, id)?;
         if node.volumes.awaits_report {

@@ -11,6 +11,7 @@ use super::{
 };
 use crate::{
     access::{Subject, User},
+    audit::entry_for_volume,
     event::Event,
     feasibility::{Candidate, MAX_NAMED_NODES, check_placement_rules, check_port_addresses},
     handlers::{
@@ -19,7 +20,7 @@ use crate::{
     },
     ids::NodeId,
     level::Level,
-    model::{AuditEntry, DesiredState, Node, NodeState, Slot, Volume, VolumeMove},
+    model::{DesiredState, Node, NodeState, Slot, Volume, VolumeMove},
     state::{Rejection, RejectionKind, State, advise_client_upgrade, volumes::check_users_start_again},
 };
 use std::sync::Arc;
@@ -28,7 +29,7 @@ use std::sync::Arc;
 pub(crate) fn start(name: &str, to: NodeId) -> Handler<'_> {
     let check = move |user: User| Subject::Volume(name).check_change(user.state, user.rights);
     let audit = move |state: &State| {
-        AuditEntry::for_volume(state, "volume.move", name).with_detail(format!("to {}", state.node_name(to)))
+        entry_for_volume(state, "volume.move", name).with_detail(format!("to {}", state.node_name(to)))
     };
     Rules::for_users(Level::FOURTH, check, audit).with_effects(move |state| {
         let volume = find_volume(state, name)?;

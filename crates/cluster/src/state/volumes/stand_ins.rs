@@ -2,25 +2,10 @@
 //! host path, or a part of it. They run the commands of its backups, and stop for its restores.
 
 use crate::{
-    model::{ContainerSpec, ServiceName, Task, Volume},
+    model::{ServiceName, Task, Volume},
     state::State,
 };
-use std::{collections::BTreeSet, path::Path};
-
-impl Volume {
-    /// Returns the host path for which the volume stands in.
-    #[must_use]
-    pub fn find_represented_path(&self) -> Option<&str> {
-        if self.backups.is_stand_in { self.spec.find_node_path() } else { None }
-    }
-
-    /// Returns whether the volume stands in for a bind mount that a service has with `container`.
-    pub(crate) fn stands_in_for(&self, service: &ServiceName, container: &ContainerSpec) -> bool {
-        let Some(path) = self.find_represented_path() else { return false };
-        let mut sources = container.list_mounted_directories();
-        self.stack.as_ref() == Some(&service.stack) && sources.any(|own| Path::new(own).starts_with(path))
-    }
-}
+use std::collections::BTreeSet;
 
 impl State {
     /// Returns the services for whose bind mounts the volume `name` stands in.

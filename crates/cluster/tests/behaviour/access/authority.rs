@@ -341,7 +341,7 @@ fn a_user_cannot_get_around_the_guard_of_an_admins_source() {
     let mut stack = create_stack("shop", create_pinned(true));
     let mut decoy = create_pinned(false);
     decoy.rollback_hints.is_built = true;
-    decoy.author = Author::of_writer(&world.state, &parse_rights(USER));
+    decoy.author = parse_rights(USER).to_writer(&world.state);
     stack.services.insert("decoy".to_owned(), decoy);
     world.request(apply(stack)).unwrap();
     assert!(refuse_push(&world).contains("through its Git source"));

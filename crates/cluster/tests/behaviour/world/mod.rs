@@ -226,7 +226,7 @@ impl World {
 
     pub fn orchestrate(&mut self, scope: &Scope) -> bool {
         let changes = reconcile(&self.state, scope, self.now, &self.limits);
-        self.queue.add_later_reconciliations(&changes);
+        changes.queue_later_reconciliations(&mut self.queue);
         let has_commands = !changes.commands.is_empty();
         for command in changes.commands {
             self.propose(command).expect("orchestrators propose valid commands");

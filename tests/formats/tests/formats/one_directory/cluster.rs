@@ -161,7 +161,7 @@ impl Cluster {
     fn run_leader(&mut self) -> bool {
         let scope = self.queue.take_scope(&self.state, self.now);
         let changes = reconcile(&self.state, &scope, self.now, &Limits::default());
-        self.queue.add_later_reconciliations(&changes);
+        changes.queue_later_reconciliations(&mut self.queue);
         let has_changes = self.execute_all(changes.commands);
         let placements = schedule(&self.state).commands();
         self.execute_all(placements) || has_changes

@@ -47,7 +47,7 @@ impl StackPattern {
 
     /// Returns the stack for objects that a user creates without naming one: `shop`, or `team-a-run` for
     /// `team-a-*`.
-    pub(super) fn choose_stack(&self) -> String {
+    pub fn choose_stack(&self) -> String {
         self.0.replace('*', RUN_STACK)
     }
 }
