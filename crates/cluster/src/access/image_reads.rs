@@ -1,8 +1,8 @@
 //! Decides who may download images. An image has the code of its stack, and often its keys.
 //!
-//! The image of a stack is for those who may enter its containers anyway. Names that no stack owns are open
-//! to every role. Where a name does not tell whose image it is, it is for those who deploy, and so can run
-//! it.
+//! The image of a stack is for those who may enter its containers anyway. It has the stack's name, or the
+//! stack builds it. Where nothing tells whose image it is, it is for those who deploy, and so can run it:
+//! several stacks may run one `postgres`. Other images, which no service runs, are open to every role.
 
 use super::{
     Action, Privilege, Refusal, Rights, find_service_owner,
@@ -10,7 +10,7 @@ use super::{
     is_permitted_for,
 };
 use crate::{
-    model::{DOCKER_HUB, RUN_STACK},
+    model::{DOCKER_HUB, RUN_STACK, Service},
     state::State,
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -54,7 +54,7 @@ pub fn check_image_read(state: &State, rights: &Rights, read: ImageRead<'_>) -> 
 /// read an image, or else the longest key that matches. Other images are open.
 #[must_use]
 pub fn tabulate_image_reads(state: &State, rights: &Rights) -> BTreeMap<String, bool> {
-    // The decision can change only at the name of a stack, and at a permit.
+    // The decision can change only at the name of a stack, at a permit, and at the image of a service.
     let runs = state.services_of(RUN_STACK).map(|run| find_service_owner(&run.name, &run.spec).to_owned());
     let stacks: BTreeSet<String> = (state.stacks().map(|stack| stack.name.clone()))
         .chain(runs)
@@ -73,8 +73,11 @@ pub fn tabulate_image_reads(state: &State, rights: &Rights) -> BTreeMap<String, 
         permitted.filter(|(kind, _)| matches!(*kind, "pull" | "push")).map(|(_, name)| name.to_owned()),
     );
 
+    let closed = list_closed_repositories(state, rights);
+    keys.extend(closed.iter().map(|repository| (*repository).to_owned()));
+
     // No stack or permit has a question mark, so it stands for the names that no longer key matches.
-    let decide = |key: &String| (key.clone(), is_open(state, rights, &key.replace('*', "?")));
+    let decide = |key: &String| (key.clone(), is_open(state, rights, &closed, &key.replace('*', "?")));
     let mut decisions: BTreeMap<String, bool> = keys.iter().map(decide).collect();
     decisions.extend(list_own_repositories(state, rights).map(|repository| (repository.to_owned(), true)));
     let hosts = state.registries().map(|registry| &registry.host).filter(|host| is_own_registry(state, host));
@@ -92,7 +95,9 @@ fn check_repository(state: &State, rights: &Rights, repository: &str) -> Result<
     {
         return check_unknown_owner(rights, repository);
     }
-    if is_open(state, rights, repository) || list_own_repositories(state, rights).any(|own| own == repository)
+    let closed = list_closed_repositories(state, rights);
+    if is_open(state, rights, &closed, repository)
+        || list_own_repositories(state, rights).any(|own| own == repository)
     {
         return Ok(());
     }
@@ -105,19 +110,20 @@ fn check_repository(state: &State, rights: &Rights, repository: &str) -> Result<
         None => "ask an admin for that role".to_owned(),
     };
     Err(Refusal::new(format!(
-        "you may not use the image {repository:.200?}: that needs the role operate in the stack that its \
-         name begins with, and you have {rights}; {advice}"
+        "you may not use the image {repository:.200?}: that needs the role operate in the stack that it \
+         belongs to, and you have {rights}; {advice}"
     )))
 }
 
-/// Returns whether a repository belongs to no stack, or a role or a permit lets the user read it.
-fn is_open(state: &State, rights: &Rights, repository: &str) -> bool {
+/// Returns whether a repository belongs to no stack, or a role or a permit lets the user read it. `closed` is
+/// the result of [`list_closed_repositories`].
+fn is_open(state: &State, rights: &Rights, closed: &BTreeSet<&str>, repository: &str) -> bool {
     let owner = match repository.split_once('/') {
         Some((first, _)) => Some(first).filter(|first| !is_reserved(first) && is_in_use(state, first)),
         None => find_flat_owner(state, rights, repository),
     };
     // Clients read a repository before they push to it.
-    owner.is_none_or(|stack| rights.allows(Action::ReadValues, stack))
+    owner.map_or_else(|| !closed.contains(repository), |stack| rights.allows(Action::ReadValues, stack))
         || is_permitted_for(state, rights, Action::ReadValues, &Privilege::new("pull", repository))
         || is_permitted_for(state, rights, Action::Deploy, &Privilege::new("push", repository))
 }
@@ -142,14 +148,26 @@ fn check_unknown_owner(rights: &Rights, name: &str) -> Result<(), Refusal> {
 /// Returns the cluster's repositories with the images of the services that the user may enter. So a stack
 /// keeps what it runs, whoever has given it that image.
 fn list_own_repositories<'a>(state: &'a State, rights: &'a Rights) -> impl Iterator<Item = &'a str> {
-    state
+    let own = state.services().filter(move |service| may_enter(rights, service));
+    own.flat_map(move |service| list_repositories(state, service))
+}
+
+/// Returns the repositories that other services keep from the user, although their names belong to no stack.
+fn list_closed_repositories<'a>(state: &'a State, rights: &Rights) -> BTreeSet<&'a str> {
+    let deploys = rights.check_anywhere(Action::Deploy).is_ok();
+    let keeping = state
         .services()
-        .filter(move |service| {
-            rights.allows(Action::ReadValues, find_service_owner(&service.name, &service.spec))
-        })
-        .flat_map(|service| service.templates.values())
-        .flat_map(|template| template.spec.container.list_images())
-        .map(split_name)
-        .filter(move |(host, _)| is_own_registry(state, host))
-        .map(|(_, repository)| repository)
+        .filter(|service| (!deploys || service.spec.rollback_hints.is_built) && !may_enter(rights, service));
+    let repositories = keeping.flat_map(|service| list_repositories(state, service));
+    repositories.filter(|name| name.split_once('/').is_none_or(|(first, _)| !is_reserved(first))).collect()
+}
+
+fn may_enter(rights: &Rights, service: &Service) -> bool {
+    rights.allows(Action::ReadValues, find_service_owner(&service.name, &service.spec))
+}
+
+/// Returns the cluster's repositories with the present and the earlier images of a service.
+fn list_repositories<'a>(state: &'a State, service: &'a Service) -> impl Iterator<Item = &'a str> {
+    let images = service.templates.values().flat_map(|template| template.spec.container.list_images());
+    images.map(split_name).filter(move |(host, _)| is_own_registry(state, host)).map(|(_, name)| name)
 }

@@ -159,6 +159,36 @@ fn the_images_of_a_stack_are_for_its_operators_and_for_stacks_that_may_run_them(
 }
 
 #[test]
+fn the_image_of_a_service_is_closed_whatever_its_name() {
+    let mut world = create_world_with_registry();
+    let allows = |world: &World, roles, name| {
+        check_image_read(&world.state, &parse_rights(roles), ImageRead::Repository(name)).is_ok()
+    };
+    for (stack, image, is_built) in [
+        ("bank", "r.test/wiki:1", true),
+        ("news", "r.test/tools/postgres:17", false),
+        ("mail", "r.test/docker.io/library/nginx:1", false),
+    ] {
+        let mut service = create_service(|_| {});
+        image.clone_into(&mut service.template.container.image);
+        service.rollback_hints.is_built = is_built;
+        deploy(&mut world, "admin", create_stack(stack, service));
+    }
+    for roles in ["view:blog", "view:*", "operate:blog"] {
+        assert!(!allows(&world, roles, "wiki") && !allows(&world, roles, "tools/postgres"), "{roles}");
+        assert!(
+            allows(&world, roles, "python") && allows(&world, roles, "docker.io/library/nginx"),
+            "{roles}"
+        );
+    }
+    assert!(allows(&world, "operate:bank", "wiki") && allows(&world, "operate:news", "tools/postgres"));
+    assert!(!allows(&world, USER, "wiki") && allows(&world, USER, "tools/postgres"));
+    assert_eq!(tabulate_image_reads(&world.state, &parse_rights(USER)).get("r.test/wiki"), Some(&false));
+    permit(&mut world, "shop", &["pull:wiki"]);
+    assert!(allows(&world, USER, "wiki"));
+}
+
+#[test]
 fn the_node_of_a_build_learns_which_images_its_user_may_read() {
     let mut world = create_world_with_registry();
     deploy(&mut world, "admin", create_stack("bank", create_service(|_| {})));
