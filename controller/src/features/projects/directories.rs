@@ -82,7 +82,7 @@ impl<'a> Staging<'a> {
         let previous_project =
             state.project_version(stack).map(|version| self.versions.read_stored(version)).transpose()?;
         let last_project =
-            state.find_last_project(stack).map(|version| self.versions.read_stored(version)).transpose()?;
+            state.find_last_listing(stack).map(|version| self.versions.read_stored(version)).transpose()?;
         let outline = self.contents.read_left_outline();
         if let Some(new) = &self.project.listing {
             let last = last_project.as_deref().or(outline.as_ref());

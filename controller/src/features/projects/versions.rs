@@ -146,7 +146,7 @@ impl<'a> Versions<'a> {
         let contents = self.contents;
         let encoded = listing.encode_to_vec();
         let version = contents.compute_listing_id(&encoded);
-        if contents.state.project_content(contents.stack, &version).is_some() {
+        if contents.state.has_project_files(contents.stack, &version) {
             return Ok(version);
         }
         let mut chunk_ids = Vec::new();

@@ -2,7 +2,7 @@
 //!
 //! * `planning`: the point of a new release; `reach`: whose data the new images can change; `coverage`: that
 //!   data; `application`: its services, and who else can write; `newcomers`: what new services mean for it
-//! * `removals`: the release that records the removal of a stack with data
+//! * `removals`: the release that records the removal of a stack
 //! * `steps`: the command with which the leader records the end of a step
 
 pub(crate) mod application;

@@ -127,8 +127,7 @@ fn describe_holders(state: &State, rights: &Rights, is_counted: &dyn Fn(&str) ->
 
 /// Checks that a stack has the files of a container. A container cannot name the files of another stack.
 pub(super) fn check_files(state: &State, stack: &str, container: &ContainerSpec) -> Result<(), Rejection> {
-    let is_complete =
-        container.project_versions().all(|version| state.project_content(stack, version).is_some());
+    let is_complete = container.project_versions().all(|version| state.has_project_files(stack, version));
     if is_complete { Ok(()) } else { Err(reject_missing_files(stack)) }
 }
 
@@ -137,7 +136,7 @@ pub(super) fn check_files(state: &State, stack: &str, container: &ContainerSpec)
 pub(super) fn apply_stack(state: &State, spec: &StackSpec) -> Result<Option<Event>, Rejection> {
     let stack = spec.name.as_str();
     spec.services.values().try_for_each(|service| check_files(state, stack, &service.template.container))?;
-    if !spec.project.is_empty() && state.project_content(stack, &spec.project).is_none() {
+    if !spec.project.is_empty() && !state.has_project_files(stack, &spec.project) {
         return Err(reject_missing_files(stack));
     }
     // A stack that has never stored contents needs no event.

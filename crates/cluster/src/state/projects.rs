@@ -27,10 +27,17 @@ impl State {
     /// That may be the only copy of the keys for the data.
     #[must_use]
     pub fn find_last_project(&self, stack: &str) -> Option<&str> {
+        self.stack(stack).or_else(|| self.find_continued_stack(stack))?;
+        self.find_last_listing(stack)
+    }
+
+    /// Returns the id of the listing that a stack has, or that it had at its removal. Its chunks may be gone.
+    #[must_use]
+    pub fn find_last_listing(&self, stack: &str) -> Option<&str> {
         if self.stack(stack).is_some() {
             return self.project_version(stack);
         }
-        let version = self.find_continued_stack(stack)?.releases.last()?.earlier_project.as_str();
+        let version = self.find_removal(stack)?.earlier_project.as_str();
         self.project_content(stack, version).map(|_| version)
     }
 
@@ -46,6 +53,13 @@ impl State {
     #[must_use]
     pub fn project_content(&self, stack: &str, id: &str) -> Option<&Arc<ProjectContent>> {
         self.project_contents.get(&(Arc::from(stack), Arc::from(id)))
+    }
+
+    /// Returns whether a stack has a listing with all its chunks.
+    #[must_use]
+    pub fn has_project_files(&self, stack: &str, version: &str) -> bool {
+        self.project_content(stack, version)
+            .is_some_and(|listing| listing.parts.iter().all(|id| self.project_content(stack, id).is_some()))
     }
 
     /// Returns all chunks and listings of a stack with their ids.
@@ -132,8 +146,9 @@ pub(super) fn delete_unused(state: &mut State, stack: &Arc<str>) {
     let listings = versions.iter().filter_map(|version| state.project_content(stack, version));
     let parts: BTreeSet<&str> = listings.flat_map(|listing| &listing.parts).map(|id| &**id).collect();
     let ids = state.project_contents_of(stack).map(|(id, _)| id.clone());
+    let last = state.find_last_listing(stack);
     let unused: Vec<Arc<str>> =
-        ids.filter(|id| !versions.contains(&**id) && !parts.contains(&**id)).collect();
+        ids.filter(|id| !versions.contains(&**id) && !parts.contains(&**id) && last != Some(&**id)).collect();
     for id in unused {
         if let Some(content) = state.project_contents.remove(&(stack.clone(), id)) {
             record.bytes = record.bytes.saturating_sub(content.measure());

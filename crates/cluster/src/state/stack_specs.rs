@@ -19,14 +19,13 @@ impl State {
         declared.map(|service| (service.name.service.to_string(), (*service.spec).clone())).collect()
     }
 
-    /// Returns the specs that a stack has, or that it had at its removal if its data stays.
+    /// Returns the specs that a stack has, or that it had at its removal.
     #[must_use]
     pub fn list_last_specs(&self, stack: &str) -> BTreeMap<String, ServiceSpec> {
         if self.stack(stack).is_some() {
             return self.list_declared_specs(stack);
         }
-        let removal = self.find_continued_stack(stack).and_then(|removed| removed.releases.last());
-        let changes = removal.into_iter().flat_map(|release| release.services.iter());
+        let changes = self.find_removal(stack).into_iter().flat_map(|release| release.services.iter());
         changes.filter_map(|(name, change)| Some((name.clone(), change.before.as_deref()?.clone()))).collect()
     }
 

@@ -85,7 +85,43 @@ fn contents_stay_as_long_as_a_template_or_the_project_needs_them() {
         world.state.project_version("shop").is_none() && world.state.project_content("shop", "v28").is_some()
     );
     world.run_until_idle();
-    assert_eq!(list_contents(&world, "shop"), [""; 0]);
+    assert_eq!(list_contents(&world, "shop"), ["v29"], "the next apply is compared with this listing");
+    let without_chunks = apply(StackSpec { project: "v29".to_owned(), ..create_stack("shop", "v29") });
+    assert!(matches!(world.request(without_chunks), Err(Rejection::Conflict(_))));
+    deploy(&mut world, "v29");
+}
+
+#[test]
+fn the_last_hundred_removed_stacks_without_data_are_remembered() {
+    let mut world = World::at_newest_level(1);
+    let names = Vec::from_iter((0..=100).map(|number| format!("shop{number:03}")));
+    let is_remembered = |world: &World, name: &str| {
+        let has_specs = world.state.list_last_specs(name).contains_key("web");
+        assert_eq!(world.state.find_last_listing(name), has_specs.then_some("v1"));
+        assert_eq!(list_contents(world, name).len(), usize::from(has_specs));
+        has_specs
+    };
+    let create = |world: &mut World, name: &str| {
+        world.request(upload(name, "v1", 1)).unwrap();
+        let services = [("web".to_owned(), replicated("web:1", 0))].into();
+        let spec =
+            StackSpec { name: name.to_owned(), services, project: "v1".to_owned(), ..StackSpec::default() };
+        world.request(apply(spec)).unwrap();
+    };
+    for name in &names {
+        create(&mut world, name);
+        world.request(Command::RemoveStack { stack: name.clone() }).unwrap();
+        world.run_until_idle();
+    }
+    world.recreate_replica();
+    assert!(!is_remembered(&world, &names[0]));
+    assert!(names[1..].iter().all(|name| is_remembered(&world, name)));
+
+    create(&mut world, &names[1]);
+    assert_eq!(world.state.stack(&names[1]).unwrap().version, 1);
+    world.request(Command::RemoveStackWithData { stack: names[1].clone() }).unwrap();
+    world.run_until_idle();
+    assert!(!is_remembered(&world, &names[1]));
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Records the removal of a stack with data as a release, and finds the way back across such a release.
+//! Records the removal of a stack as a release, and finds the way back across such a release.
 
 use crate::{
     event::Event,
@@ -8,7 +8,7 @@ use crate::{
 };
 use std::{collections::BTreeMap, sync::Arc};
 
-/// Adds a release for each stack that `events` remove, if its data stays.
+/// Adds a release for each stack that `events` remove, if its data stays or it has a project.
 pub(crate) fn record_removals(state: &State, events: Vec<Event>) -> Vec<Event> {
     let removed = events.iter().filter_map(|event| match event {
         Event::StackRemoved { stack } => derive_release(state, stack, &events),
@@ -22,7 +22,9 @@ pub(crate) fn record_removals(state: &State, events: Vec<Event>) -> Vec<Event> {
 fn derive_release(state: &State, stack: &Arc<str>, events: &[Event]) -> Option<Event> {
     let has_data = state.list_data_written_by(stack).next().is_some()
         || state.services_of(stack).any(|service| service.writes_data(service.template_version));
-    if !has_data {
+    // The next apply is compared with the project. Nobody applies the preview of a branch by hand.
+    let has_project = state.project_version(stack).is_some() && state.find_source_of_preview(stack).is_none();
+    if !has_data && !has_project {
         return None;
     }
     let mut changes = vec![Event::StackUpdated { stack: stack.clone(), volumes: BTreeMap::new() }];

@@ -77,7 +77,7 @@ impl Domain for Volumes {
                 state.change_data(&DataId::Volume(name.clone()), |data| *data = DataRecord::default());
                 state.volumes.remove(name);
                 state.cancel_returns(name);
-                crate::state::removed_stacks::forget_those_without_data(state);
+                crate::state::removed_stacks::shorten_those_without_data(state);
             }
             Event::ImageMountChanged { name, mount } => state.set_image_mount(name, mount.as_ref()),
             // `held` has the names of the volumes of which the node has data.
