@@ -233,6 +233,11 @@ fn take(
     false
 }
 
+/// Counts a slot as down for a rollout, because its new task may still fail.
+pub(super) fn add_monitored_slot(context: &Context<'_>, slot: Slot, changes: &mut ReconciliationBuilder) {
+    changes.budget(context).for_updates.add(slot, /* is_down */ true);
+}
+
 /// Returns the slots that a rollout counts beside its own batch.
 pub(super) fn list_used_slots(context: &Context<'_>, changes: &mut ReconciliationBuilder) -> BTreeSet<Slot> {
     let budget = changes.budget(context);

@@ -70,6 +70,7 @@ pub(super) fn continue_rollout(
     has_all_tasks: bool,
     changes: &mut ReconciliationBuilder,
 ) {
+    add_monitored_slots(context, slots, changes);
     for reconciled in slots {
         stop_replaced_tasks(context, &reconciled.slot, changes);
     }
@@ -105,6 +106,23 @@ pub(super) fn continue_rollout(
         && let Some(rollout) = active
     {
         complete_rollout(context, rollout, slots, changes);
+    }
+}
+
+/// Lets the slots whose new task has not run for the time of a batch use the budget. Successors that have
+/// waited for nodes can get them together, and would otherwise follow each other without that time.
+fn add_monitored_slots(
+    context: &Context<'_>,
+    slots: &[ReconciledSlot<'_>],
+    changes: &mut ReconciliationBuilder,
+) {
+    if context.update_config().batch_time().is_zero() {
+        return;
+    }
+    for reconciled in slots.iter().filter(|reconciled| reconciled.can_update) {
+        if let SlotProgress::InProgress { until: Some(_) } = find_slot_progress(context, reconciled) {
+            budget::add_monitored_slot(context, reconciled.slot.slot, changes);
+        }
     }
 }
 

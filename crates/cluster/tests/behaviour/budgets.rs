@@ -5,7 +5,7 @@ use crate::{
     rebalance::list_moves,
     world::{
         World,
-        spec::{modify, replicated},
+        spec::{modify, replicated, with_volume},
     },
 };
 use std::collections::BTreeMap;
@@ -68,6 +68,32 @@ fn start_constrained(replicas: u32) -> (World, ServiceSpec) {
         spec.template.placement.constraints.push("node.labels.disk!=slow".parse().unwrap());
     });
     (start(2, 1, vec![("web", spec.clone())]), spec)
+}
+
+#[test]
+fn successors_that_get_their_node_together_are_monitored_one_by_one() {
+    let reserve = |spec, memory| modify(spec, |spec| spec.template.resources.reservations.memory = memory);
+    let web = |image, memory| {
+        let mut spec = reserve(with_volume(replicated(image, 3)), memory);
+        spec.update.choose_monitor(Millis(15_000));
+        spec
+    };
+    // The only node has 1,000 bytes of memory.
+    let mut world = start(1, 1, vec![("web", web("web:1", 100))]);
+    world.apply("other", vec![("web", reserve(replicated("web:1", 1), 700))]).unwrap();
+    world.run_until_idle();
+    world.apply("shop", vec![("web", web("web:2", 200))]).unwrap();
+    world.run_for(1_000);
+    assert_eq!(world.tasks(WEB).iter().filter(|task| task.status.state == TaskState::Pending).count(), 3);
+
+    let freed = world.now;
+    world.request(Command::RemoveStack { stack: "other".to_owned() }).unwrap();
+    world.run_until_idle();
+    let running = world.running(WEB);
+    let mut starts =
+        Vec::from_iter(running.iter().map(|task| task.status.running.unwrap().millis_since(freed)));
+    starts.sort_unstable();
+    assert_eq!(starts, [0, 15_000, 30_000]);
 }
 
 #[test]
