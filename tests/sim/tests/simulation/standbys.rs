@@ -84,7 +84,7 @@ fn no_confirmed_write_is_lost_or_left_behind_silently() {
     // The shortest histories are the easiest to read.
     failures.sort_by_key(String::len);
     let summaries = Vec::from_iter(failures.iter().filter_map(|detail| detail.lines().next())).join("\n");
-    assert!(failures.is_empty(), "{summaries}\n\n{}", failures[..failures.len().min(3)].join("\n\n"));
+    assert!(failures.is_empty(), "{summaries}\n\n{}", failures.join("\n\n"));
     let summary =
         format!("{failovers} failovers, {refusals} refusals, {faults} faults, {undeletions} undeletions");
     println!("{summary}");
