@@ -26,8 +26,9 @@ fn main() {
     unsafe { signal(SIGTERM, stop) };
     let port: u16 = std::env::args().nth(1).and_then(|port| port.parse().ok()).unwrap_or(80);
     let name = std::fs::read_to_string("/etc/hostname").unwrap_or_default().trim().to_owned();
+    let address = std::env::args().nth(2).filter(|text| text.parse::<std::net::IpAddr>().is_ok());
     // The IPv6 socket accepts IPv4 clients too. The second address is for hosts without IPv6.
-    let listener = TcpListener::bind(("::", port))
+    let listener = TcpListener::bind((address.as_deref().unwrap_or("::"), port))
         .or_else(|_| TcpListener::bind(("0.0.0.0", port)))
         .expect("the port is free");
     std::thread::spawn(move || {

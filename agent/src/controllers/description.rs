@@ -103,6 +103,7 @@ pub(crate) fn spawn_updates(
     // The router configures the node's container networks. Without it, the node runs only containers with the
     // network mode "host" or "none".
     set_field(description, |description| &mut description.host_network_only, router.is_none());
+    set_field(description, |description| &mut description.takes_host_routes, router.is_some());
     if let Some(router) = router {
         tokio::spawn(update_wireguard_key(router.clone(), description.clone()));
         tokio::spawn(update_firewall(router.clone(), description.clone()));

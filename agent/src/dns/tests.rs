@@ -116,6 +116,7 @@ fn dns_data(clients: &[(IpAddr, &[u32])]) -> DnsData {
         relay_partners: [].into(),
         path_faults: [].into(),
         isolation: None,
+        host_routes: None,
         networks: cluster_networks.into(),
         services: (1..).map(ServiceId).zip(services).collect(),
         tasks: (1..).map(TaskId).zip(tasks).collect(),

@@ -4,6 +4,7 @@
 //! serialized names must stay. This module does no I/O.
 
 mod change;
+mod host_routes;
 mod messages;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,6 +26,7 @@ use super::wireguard::{self, Keys};
 pub(crate) use change::ViewChange;
 use change::apply_changes;
 pub(super) use change::list_changes;
+pub use host_routes::HostRoutes;
 use messages::{
     read_cni_network, read_endpoint_or_warn, read_network, read_peer, read_relay_partner, read_service,
     read_way,
@@ -61,6 +63,9 @@ pub struct ClusterView {
     /// Set if the containers must open no connections out of the cluster, except to these addresses.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub isolation: Option<Vec<AddressRange>>,
+    /// Set if the proxies of other nodes reach tasks that use this node's network.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host_routes: Option<HostRoutes>,
 }
 
 /// Network that this node has a subnet of.
@@ -95,7 +100,7 @@ pub struct NodeNetwork {
 impl NodeNetwork {
     /// Returns whether the network's packets to a peer are encrypted: the network is encrypted, or the path
     /// to the peer is.
-    pub(super) fn encrypts(&self, peer: &PeerNode) -> bool {
+    pub(crate) fn encrypts(&self, peer: &PeerNode) -> bool {
         self.encrypted || peer.way != PeerPath::Plain
     }
 
@@ -304,6 +309,7 @@ impl ClusterView {
             // Keep the faults, because the agent has found them itself and no update contains them.
             *self =
                 ClusterView { path_faults: std::mem::take(&mut self.path_faults), ..ClusterView::default() };
+            self.host_routes = update.host_routes.as_ref().and_then(HostRoutes::read);
             self.isolation = update
                 .isolation
                 .map(|isolation| isolation.allowed.iter().filter_map(|range| range.parse().ok()).collect());

@@ -2,6 +2,7 @@
 //! restarted agent can start the proxy without a controller.
 
 use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
 use std::path::Path;
 use std::sync::Arc;
 use std::{fs, io};
@@ -24,6 +25,9 @@ pub(super) struct ProxyConfig {
     pub(super) sequence: u64,
     /// Ports for HTTP and HTTPS. The list is empty if the proxy must not run.
     pub(super) ports: Vec<(Entrance, u16)>,
+    /// Address of this node. Controllers of feature level 9 send none.
+    #[serde(default)]
+    pub(super) node_address: Option<Ipv4Addr>,
     /// Routing table of the proxy.
     pub(super) table: Arc<Table>,
     /// TLS certificates, and the answers to ACME challenges.
@@ -52,6 +56,7 @@ impl ProxyConfig {
     /// node already has.
     pub(super) fn apply(&mut self, update: ProxyNews) {
         self.sequence = update.sequence;
+        self.node_address = update.node_address.parse().ok();
         self.ports.clear();
         for (entrance, port) in [(Entrance::Http, update.http_port), (Entrance::Https, update.https_port)] {
             // In the message, 0 means no port.

@@ -150,7 +150,7 @@ impl Processes {
     /// Sends the changed tasks, routes and certificates to all processes. Only the problems of the active
     /// process are reported.
     async fn send_settings(&mut self, config: &ProxyConfig, networks: &DnsData, problems: &mut Vec<String>) {
-        let servers = list_servers(&config.table, &networks.view);
+        let servers = list_servers(&config.table, &networks.view, config.node_address);
         for (name, process) in &mut self.known {
             let is_active = *name == self.active_name;
             // A canary is a task of a rollout that gets only a share of the requests. Other processes than

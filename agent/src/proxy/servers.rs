@@ -1,5 +1,8 @@
 //! Finds the tasks to which the proxy sends requests.
 
+use std::net::Ipv4Addr;
+
+use wharf_cluster::model::INGRESS_NETWORK;
 use wharf_routes::control::{Server, Servers};
 use wharf_routes::table::{Reach, Table};
 
@@ -10,17 +13,22 @@ use crate::network::view::ClusterView;
 ///
 /// For each service, the table says how to reach it: at the addresses of nodes, or through the network with a
 /// certain VNI. `view` has the tasks and networks that this node knows.
-pub(super) fn list_servers(table: &Table, view: &ClusterView) -> Servers {
+pub(super) fn list_servers(table: &Table, view: &ClusterView, node_address: Option<Ipv4Addr>) -> Servers {
     let mut servers = Servers::new();
     for (service, reach) in &table.services {
         if let Reach::Nodes(addresses) = reach {
             let versions = table.host_versions.get(service).map(Vec::as_slice).unwrap_or_default();
-            let nodes = addresses.iter().enumerate().map(|(position, address)| Server {
-                address: *address,
-                source: None,
-                exposed_port: None,
-                version: versions.get(position).copied().unwrap_or(0),
-                canary: None,
+            let nodes = addresses.iter().enumerate().filter_map(|(position, host)| {
+                let is_tunnelled = table.tunnelled_hosts.contains(host) && node_address != Some(*host);
+                let address = if is_tunnelled { choose_host_address(view, *host)? } else { *host };
+                Some(Server {
+                    address,
+                    // The task sees the same client with and without the tunnel, and may trust it as a proxy.
+                    source: node_address.filter(|_| address != *host),
+                    exposed_port: None,
+                    version: versions.get(position).copied().unwrap_or(0),
+                    canary: None,
+                })
             });
             servers.insert(*service, nodes.collect());
         }
@@ -52,6 +60,15 @@ pub(super) fn list_servers(table: &Table, view: &ClusterView) -> Servers {
     servers
 }
 
+/// Returns the address that another node has in the ingress network, if that encrypts the packets to it. A
+/// plain tunnel gains nothing, and a firewall may block it, so the node is then reached at `host`. Returns
+/// `None` until this node knows which applies.
+fn choose_host_address(view: &ClusterView, host: Ipv4Addr) -> Option<Ipv4Addr> {
+    let (_, ingress) = view.find_network(INGRESS_NETWORK)?;
+    let peer = ingress.peers.values().find(|peer| peer.address == host)?;
+    Some(if ingress.encrypts(peer) { peer.subnet.network_address() } else { host })
+}
+
 /// Returns the tasks without the canaries.
 pub(super) fn omit_canaries(mut servers: Servers) -> Servers {
     for tasks in servers.values_mut() {
@@ -67,12 +84,15 @@ mod tests {
     #[test]
     fn tasks_in_the_networks_of_nodes_have_their_versions() {
         let list_versions = |table: &Table| -> Vec<u64> {
-            list_servers(table, &ClusterView::default())[&7].iter().map(|server| server.version).collect()
+            let servers = list_servers(table, &ClusterView::default(), /* node_address */ None);
+            servers[&7].iter().map(|server| server.version).collect()
         };
         let reach = Reach::Nodes(vec![[10, 0, 0, 1].into(), [10, 0, 0, 2].into()]);
         let mut table = Table { services: [(7, reach)].into(), ..Table::default() };
         assert_eq!(list_versions(&table), [0, 0]);
         table.host_versions.insert(7, vec![2, 1]);
         assert_eq!(list_versions(&table), [2, 1]);
+        table.tunnelled_hosts.insert([10, 0, 0, 1].into());
+        assert_eq!(list_versions(&table), [1], "no request goes ahead of its tunnel");
     }
 }

@@ -14,7 +14,7 @@
 //!   proxies
 //! * `versions`: the ports of the tasks that an update has not replaced yet; `drain`: their time to finish
 //! * `updates`: what a plan says about updates that would fail requests; `closures`: the working routes that
-//!   a change would close; `plain_routes`: those that no tunnel encrypts
+//!   a change would close; `host_routes`: the tunnels to tasks with the network of their node
 //! * `console`: the route of the console's host name; [`addresses`]: the DNS records of host names
 //! * [`certificates`]: the certificates that routes need; `notes`: what a plan says about routes
 //! * `legacy`: what older feature levels lack
@@ -29,10 +29,10 @@ mod drain;
 mod entry_points;
 mod handshakes;
 mod helpers;
+mod host_routes;
 mod legacy;
 mod middlewares;
 mod notes;
-mod plain_routes;
 mod ports;
 mod reach;
 mod shadows;
@@ -42,8 +42,8 @@ mod versions;
 pub use crate::state::{list_declaring_services, read_declarations};
 pub use closures::{ClosedRoute, list_closed_routes};
 pub use drain::{find_drain_time, find_network_owner, must_hold_requests};
+pub use host_routes::HostRoutes;
 pub(crate) use notes::create_notes;
-pub use plain_routes::{find_exposed_path, has_plain_route, list_task_nodes};
 pub use ports::{PortOwner, runs_proxy};
 pub(crate) use ports::{is_traefik, publishes_port};
 pub use reach::needs_ingress;
@@ -55,7 +55,7 @@ use crate::{
     command::Command,
     event::Event,
     ids::{NodeId, ServiceId},
-    model::{FileKind, ProxyRecord, ServiceName, ServiceSpec, Task},
+    model::{FileKind, INGRESS_NETWORK, ProxyRecord, ServiceName, ServiceSpec, Task},
     state::State,
 };
 use std::{
@@ -78,6 +78,8 @@ pub struct Routing {
     pub port_owners: Vec<PortOwner>,
     /// Kind, name and version of the secrets and configs that the table names.
     pub files: BTreeSet<(FileKind, String, String)>,
+    /// Ports that nodes open for the proxies of other nodes.
+    pub host_routes: HostRoutes,
     /// Networks that nodes with a proxy have to be in.
     networks: BTreeSet<Arc<str>>,
     /// Services whose changes make the routes outdated.
@@ -113,6 +115,7 @@ impl Routing {
         routing.add_console(state);
         if !routing.table.routes.is_empty() {
             routing.port_owners = ports::find_owners(state, &mut routing);
+            routing.add_host_routes(state);
         }
         routing
     }
@@ -149,6 +152,9 @@ impl Routing {
             // down.
             Event::NodeStateChanged { .. } => {
                 self.table.services.values().any(|reach| matches!(reach, Reach::Nodes(_)))
+            }
+            Event::NodeSubnetAssigned { name, .. } => {
+                **name == *INGRESS_NETWORK && self.networks.contains(name)
             }
             // These events can change the permits for host names.
             Event::AccessStored { .. } | Event::AccessRemoved { .. } | Event::SourceRemoved { .. } => {
@@ -207,10 +213,11 @@ impl Routing {
             .filter(|node| !self.list_ports(state, node).is_empty())
             .map(|node| node.id)
             .collect();
-        let networks = self.networks.iter().filter_map(|name| state.network(name));
-        let commands = networks.map(|network| Command::ExtendNetwork {
-            name: network.name.to_string(),
-            nodes: serving.iter().copied().filter(|node| !network.nodes.contains_key(node)).collect(),
+        let commands = self.networks.iter().map(|name| {
+            let is_member =
+                |node: &NodeId| state.network(name).is_some_and(|network| network.nodes.contains_key(node));
+            let nodes = serving.iter().copied().filter(|node| !is_member(node)).collect();
+            Command::ExtendNetwork { name: name.to_string(), nodes }
         });
         // Each command is tried on the state. It is dropped if it would change nothing, or would be rejected,
         // for example because the network has no free subnet.

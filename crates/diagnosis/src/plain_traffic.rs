@@ -1,15 +1,13 @@
-//! Problems of traffic between nodes that is not encrypted: their tunnel has never worked, or a route does
-//! not use it.
+//! The problem of traffic between nodes that is not encrypted, because their tunnel has never worked.
 
 use wharf_cluster::{
     ids::NodeId,
-    model::{NetworkDriver, Node, NodeState, Service},
+    model::{NetworkDriver, Node, NodeState},
     peer_paths::{Protection, choose_protection},
-    routing::{find_exposed_path, has_plain_route, list_task_nodes},
     state::State,
 };
-use wharf_problems::{Kind, Severity, advise, create_problem, offer_apply};
-use wharf_proto::v1::{Problem, Remedy};
+use wharf_problems::{Kind, Severity, advise, create_problem};
+use wharf_proto::v1::Problem;
 
 /// Largest number of other nodes that the problem names.
 const NAMED_NODES: usize = 3;
@@ -47,33 +45,11 @@ pub fn find_plain_traffic(state: &State, node: NodeId) -> Option<Problem> {
     );
     let remedies = vec![
         advise("To check the machines and their firewalls:", &["doctor", "--all"]),
-        advise_private_network(),
+        advise(
+            "If nobody else can read their network, append all private ranges to this command:",
+            &["network", "pool", "--private"],
+        ),
     ];
     let title = format!("Traffic of node {} is not encrypted", node.name);
     Some(create_problem(Kind::TrafficUnencrypted, &node.name, Severity::Warning, title, &reason, remedies))
-}
-
-/// Returns the problem of a service whose requests pass from the proxy of another node in plain text.
-#[must_use]
-pub fn find_plain_route(state: &State, service: &Service) -> Option<Problem> {
-    if !has_plain_route(state, &service.name.service, &service.spec) {
-        return None;
-    }
-    let (proxy, target) = find_exposed_path(state, list_task_nodes(state, service))?;
-    let name = service.name.to_string();
-    let title = format!("The route of {name} is not encrypted between nodes");
-    let reason = format!(
-        "With network_mode: host, its tasks are outside of the tunnels. So the proxy of {proxy} passes requests \
-         to {target} in plain text"
-    );
-    let remedies = vec![offer_apply("Remove network_mode: host. Then run:"), advise_private_network()];
-    let problem = create_problem(Kind::RouteUnencrypted, &name, Severity::Warning, title, &reason, remedies);
-    Some(Problem { stack: service.name.stack.to_string(), service: name, ..problem })
-}
-
-fn advise_private_network() -> Remedy {
-    advise(
-        "If nobody else can read their network, append all private ranges to this command:",
-        &["network", "pool", "--private"],
-    )
 }

@@ -30,6 +30,10 @@ pub struct Table {
     /// service's id. Older agents could not parse it as a part of that variant.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub host_versions: BTreeMap<u64, Vec<u64>>,
+    /// Addresses of a [`Reach::Nodes`] whose nodes also take the requests at their address in the network
+    /// `ingress`.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub tunnelled_hosts: BTreeSet<Ipv4Addr>,
     /// Ids of the services that are scaled to zero (sleep) while they are idle. A request starts such a
     /// service, and waits for it.
     #[serde(skip_serializing_if = "Vec::is_empty")]

@@ -126,28 +126,50 @@ fn traffic_is_encrypted_unless_the_network_is_private() {
     wait_for_ports(&cluster, 0, /* is_readable */ true);
 }
 
-#[test]
-fn a_route_outside_of_the_tunnels_is_refused_or_a_problem() {
-    let cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::default() });
-    let stack = format!(
+/// Applies a service with the network of an agent's node, which listens only at that node's address.
+pub(crate) fn apply_host_route(cluster: &Cluster, agent: usize) {
+    let (image, address) = (import_hello(cluster, "1"), &cluster.agent_host(agent).address);
+    cluster.apply(&format!(
         "name: home
 services:
   web:
-    {{image: {}, command: [/bin/hello, '8123'], init: true, network_mode: host,
+    {{image: {image}, command: [/bin/hello, '8123', '{address}'], init: true, network_mode: host,
      x-wharf-route: 'http://home.test:8123',
-     deploy: {{placement: {{constraints: [node.hostname == a2]}}, update_config: {{monitor: 1s}}}}}}
+     deploy: {{placement: {{constraints: [node.hostname == a{}]}}, update_config: {{monitor: 1s}}}}}}
 ",
-        import_hello(&cluster, "1")
-    );
-    let apply = format!("apply --yes -f {}", cluster.write_file("home.yaml", &stack));
-    cluster.expect_refusal(&apply, "from a1 to a2 in plain text");
-    cluster.run_line(&format!("{apply} --accept-loss"));
-    assert!(is_readable(&cluster, 0, "home.test", 80));
-    cluster.run_line(&apply);
-    let has_problem = |text: &String| text.contains("route-unencrypted:home/web");
-    wait_until("the route is a problem", 60, || cluster.read_status(""), has_problem);
+        agent + 1
+    ));
+}
+
+/// Waits until that service answers through the proxy of an agent, and sees the address of the proxy's node.
+pub(crate) fn wait_for_host_route(cluster: &Cluster, agent: usize) {
+    let client = format!(" {}\n", cluster.agent_host(agent).address);
+    let is_served =
+        |response: &io::Result<String>| response.as_ref().is_ok_and(|text| text.ends_with(&client));
+    wait_until("the route answers", 60, || visit(cluster, agent, "home.test", 80), is_served).unwrap();
+}
+
+#[test]
+fn a_route_to_the_network_of_a_node_is_encrypted_after_an_upgrade() {
+    let controller_args = vec!["--max-level=9".to_owned()];
+    let options = Options { controllers: 1, agents: 2, controller_args, ..Options::default() };
+    let mut cluster = Cluster::start_with(options);
+    apply_host_route(&cluster, 1);
+    let task = find_task(&cluster, "home/web", "a2");
+    let check = |cluster: &Cluster| is_readable(cluster, 0, "home.test", 80);
+    assert!(check(&cluster));
+
+    cluster.set_controller_args(&[]);
+    cluster.stop_controller(0);
+    cluster.start_controller(0);
+    wait_until("the cookie is encrypted", 90, || check(&cluster), |is_seen| !is_seen);
+    (0..2).for_each(|agent| wait_for_host_route(&cluster, agent));
+    assert_eq!(find_task(&cluster, "home/web", "a2"), task);
+
     cluster.run_line("network pool --private 10.88.0.0/24");
-    wait_until("the problem ends", 60, || cluster.read_status(""), |text| !has_problem(text));
+    wait_until("the cookie is readable", 90, || check(&cluster), |is_seen| *is_seen);
+    cluster.run_line("network pool --no-private");
+    wait_until("the cookie is encrypted again", 90, || check(&cluster), |is_seen| !is_seen);
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Tests that the real ufw and firewalld hold for published ports, and that databases are private by default.
 
+use crate::encrypted_traffic::{apply_host_route, wait_for_host_route};
 use crate::limited_ports::{expect_only, list_open_ports, start_echo};
 use std::{fs, path::Path, process::Command};
 use wharf_tests::{Cluster, Host, Options, Process, import_hello, wait_for, wait_until};
@@ -32,6 +33,15 @@ impl Firewalls {
     fn run(&self, line: &str) {
         let output = self.create_command(line).output().expect("nsenter can be run");
         assert!(output.status.success(), "{line}: {output:?}");
+    }
+
+    fn start_firewalld(&self, cluster: &Cluster) -> Process {
+        let command = self.create_command("exec firewalld --nofork --nopid");
+        let daemon = Process::spawn(command, Path::new(&cluster.path("firewalld.txt")));
+        let is_running =
+            || self.create_command("firewall-cmd --state").status().is_ok_and(|exit| exit.success());
+        wait_for("firewalld runs", 60, || is_running().then_some(()));
+        daemon
     }
 }
 
@@ -215,11 +225,7 @@ fn firewalld_holds_for_published_ports() {
          firewall-offline-cmd --new-ipset=banned --type=hash:net
          firewall-offline-cmd --ipset=banned --add-entry=10.88.0.88/29",
     );
-    let daemon = firewalls.create_command("exec firewalld --nofork --nopid");
-    let _daemon = Process::spawn(daemon, Path::new(&site.cluster.path("firewalld.txt")));
-    let is_running =
-        || firewalls.create_command("firewall-cmd --state").status().is_ok_and(|exit| exit.success());
-    wait_for("firewalld runs", 60, || is_running().then_some(()));
+    let _daemon = firewalls.start_firewalld(&site.cluster);
     site.cluster.apply(&site.create_stack(""));
     let _echo = start_echo(&site.cluster, "shop/web");
     site.expect_open(&site.office, &PORTS, &PORTS);
@@ -242,6 +248,41 @@ fn firewalld_holds_for_published_ports() {
     // A reload discards these changes.
     firewalls.run("firewall-cmd --reload");
     site.expect_open(&site.home, &PORTS, &PORTS);
+}
+
+/// Checks that only the proxy of a2 reaches a task with the network of a1, whose firewall closes its port.
+fn check_host_route(cluster: &Cluster) {
+    apply_host_route(cluster, 0);
+    wait_for_host_route(cluster, 1);
+    let port = ["10.88.0.31:8123/tcp"];
+    for host in [cluster.client_host(), cluster.agent_host(1)] {
+        assert_eq!(list_open_ports(host, &port), [""; 0]);
+    }
+}
+
+#[test]
+fn a_route_to_the_network_of_a_node_passes_ufw() {
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::default() });
+    let firewalls = Firewalls::prepare(&cluster);
+    firewalls.run("ufw allow 7482/udp; ufw --force enable");
+    check_host_route(&cluster);
+}
+
+#[test]
+fn a_route_to_the_network_of_a_node_passes_firewalld() {
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::default() });
+    let firewalls = Firewalls::prepare(&cluster);
+    firewalls.run(
+        "firewall-offline-cmd --add-port=7481-7482/udp
+         firewall-offline-cmd --new-zone=wharf
+         firewall-offline-cmd --zone=wharf --set-target=ACCEPT
+         firewall-offline-cmd --zone=wharf --add-interface=wh+ --add-interface=vx+
+         firewall-offline-cmd --zone=wharf --add-rich-rule='rule protocol value=icmp accept' \
+           --add-rich-rule='rule protocol value=ipv6-icmp accept' --add-rich-rule='rule priority=32767 reject' \
+           --add-rich-rule='rule port port=7481 protocol=udp accept'",
+    );
+    let _daemon = firewalls.start_firewalld(&cluster);
+    check_host_route(&cluster);
 }
 
 #[test]

@@ -310,7 +310,6 @@ fn check_all_kinds_are_seen(observer: &Observer) {
         Kind::NodeRemoved,
         Kind::NodeCopied,
         Kind::TrafficUnencrypted,
-        Kind::RouteUnencrypted,
         Kind::RegistryUnreachable,
         Kind::RegistryUnreplicated,
         Kind::RegistryDiverged,

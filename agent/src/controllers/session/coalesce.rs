@@ -29,8 +29,9 @@ pub(super) fn can_add(first: &NetworkNews, next: &NetworkNews) -> bool {
         peer_changes,
         // The caller unpacks these compressed lists before it calls `add`.
         packed: _,
-        // Only an update with `full` has it.
+        // Only an update with `full` has these.
         isolation: _,
+        host_routes: _,
     } = next;
     let other_changes =
         networks.len() + gone_networks.len() + services.len() + gone_services.len() + peer_changes.len();

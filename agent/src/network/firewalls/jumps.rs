@@ -67,8 +67,9 @@ impl OwnChain {
     }
 
     /// Returns the chain that accepts what the node itself gets through the agent's interfaces. For IPv4,
-    /// these are queries to `dns_server` and the checks of paths. For IPv6, which has no `dns_server`, they
-    /// are decrypted tunnel packets.
+    /// these are queries to `dns_server`, the checks of paths, and the connections of proxies that the
+    /// agent's table has translated. For IPv6, which has no `dns_server`, they are decrypted tunnel
+    /// packets.
     pub(super) fn for_input(bridge: &str, dns_server: Option<SocketAddrV4>) -> Self {
         let accept =
             |protocol: &str, port: u16| format!("-p {protocol} -m {protocol} --dport {port} -j ACCEPT");
@@ -77,6 +78,7 @@ impl OwnChain {
                 format!("-d {}/32 -i {CONTAINER_LINKS} {}", server.ip(), accept("udp", server.port())),
                 format!("-d {}/32 -i {CONTAINER_LINKS} {}", server.ip(), accept("tcp", server.port())),
                 format!("-i {TUNNELS} -p icmp -m icmp --icmp-type 8 -j ACCEPT"),
+                format!("-i {TUNNELS} -p tcp -m conntrack --ctstate DNAT -j ACCEPT"),
             ],
             None => vec![format!("-i {WIREGUARD_DEVICE} {}", accept("udp", VXLAN_PORT))],
         };

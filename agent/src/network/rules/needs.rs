@@ -141,6 +141,7 @@ impl Inputs {
             Owner::Networks => {
                 needs.add_networks();
                 needs.add_isolation();
+                needs.add_host_routes();
             }
             Owner::Limits => return super::limits::list_needs(self),
             Owner::Redirects => return self.redirects.iter().map(Redirect::create_need).collect(),
@@ -285,6 +286,20 @@ impl Needs<'_> {
                 &[Field::Range(range)],
                 Value::Member,
             );
+        }
+    }
+
+    /// Leads the proxies of other nodes from the ingress network to the tasks that use this node's network.
+    fn add_host_routes(&mut self) {
+        let inputs = self.inputs;
+        let Some(routes) = &inputs.view.host_routes else { return };
+        for proxy in &routes.proxies {
+            let key = [Field::Address((*proxy).into())];
+            self.add_element("proxy_nodes", /* ipv6 */ false, &key, Value::Member);
+        }
+        for port in &routes.ports {
+            let value = Value::Data(vec![Field::Address(routes.address.into())]);
+            self.add_element("host_routes", /* ipv6 */ false, &[Field::Port(*port)], value);
         }
     }
 

@@ -76,6 +76,8 @@ pub(super) fn render_table(bridge: &BridgeConfig) -> String {
 /// * `route_targets`: the same, by each other address at which proxies may connect to the container.
 ///   Both maps also have the addresses of former tasks (see [`successors`](super::successors))
 /// * `proxy_sources`: addresses from which the proxies of other nodes connect
+/// * `host_routes`, `proxy_nodes`: the node's address, by each port at which a task with the node's network
+///   gets requests, and the addresses of the nodes that may send these through the ingress network
 /// * `fixed_sources`: fixed address of a service, by the address of each of its tasks on any node
 /// * `node_addresses`: the node's own address in each network, by the network's subnet
 /// * `limited_ports`, `allowed_sources`: published ports that are limited to source addresses, and these
@@ -126,6 +128,8 @@ fn render_sets() -> String {
   map tcp_addresses6 {{ type ipv6_addr : ipv6_addr; }}
   map route_targets {{ type ipv4_addr : ipv4_addr; }}
   set proxy_sources {{ type ipv4_addr; }}
+  map host_routes {{ type inet_service : ipv4_addr; }}
+  set proxy_nodes {{ type ipv4_addr; }}
   map fixed_sources {{ type ipv4_addr : ipv4_addr; }}
   map fixed_sources6 {{ type ipv6_addr : ipv6_addr; }}
   map node_addresses {{ type ipv4_addr : ipv4_addr; flags interval; }}
@@ -357,6 +361,7 @@ fn render_destination_nat(bridge: &BridgeConfig) -> String {
     iifgroup {group} ip daddr {{ {gateway}, {DOCKER_DNS_ADDRESS} }} meta l4proto {{ tcp, udp }} th dport 53 dnat ip to {gateway}:{dns_port}
     ip daddr vmap @services
     ip6 daddr vmap @services6
+    iifgroup {tunnels} ip saddr @proxy_nodes fib daddr type local dnat ip to tcp dport map @host_routes
     fib daddr type local jump published_ports
     iifgroup {tunnels} meta l4proto udp dnat ip to ip daddr map @udp_addresses
     iifgroup {tunnels} meta l4proto udp dnat ip6 to ip6 daddr map @udp_addresses6

@@ -42,12 +42,14 @@ impl ViewChange {
             relay_partners,
             path_faults,
             isolation,
+            host_routes,
         } = new;
         if !old.networks.keys().eq(networks.keys())
             || old.cni_networks != *cni_networks
             || old.taken_ports != *taken_ports
             || old.relay_partners != *relay_partners
             || old.isolation != *isolation
+            || old.host_routes != *host_routes
         {
             return None;
         }

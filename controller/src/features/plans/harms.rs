@@ -1,15 +1,14 @@
 //! Finds the harms of a change that concern no data, and that need consent like a loss: a route that works is
-//! closed, a new one is not encrypted, or an image that a user may have pushed gets root.
+//! closed, or an image that a user may have pushed gets root.
 
 use tonic::Status;
 
-use crate::leader::offload::{run_decision, run_preview};
+use crate::leader::offload::run_decision;
 use wharf_cluster::{
     access::{Action, Rights, check_service_images, describe_exposed_images},
     command::Command,
     model::{ServiceName, StackSpec},
-    preview::preview,
-    routing::{ClosedRoute, find_exposed_path, has_plain_route, list_closed_routes, list_task_nodes},
+    routing::{ClosedRoute, list_closed_routes},
     state::State,
 };
 use wharf_proto::{
@@ -38,38 +37,7 @@ pub(super) async fn find_harms(
             }
         }
     }
-    harms.extend(find_plain_routes(state, spec).await?);
     Ok(harms)
-}
-
-/// Returns a warning for each new route whose requests would pass between two nodes in plain text.
-async fn find_plain_routes(state: &State, spec: &StackSpec) -> Result<Vec<PlannedNote>, Status> {
-    let wanted = spec.services.iter().filter(|(name, service)| has_plain_route(state, name, service));
-    let names = Vec::from_iter(wanted.map(|(name, _)| ServiceName::new(&spec.name, name)).filter(|name| {
-        !state.service_named(name).is_some_and(|present| has_plain_route(state, &name.service, &present.spec))
-    }));
-    if names.is_empty() {
-        return Ok(Vec::new());
-    }
-    let (state, spec) = (state.clone(), spec.clone());
-    let found = run_preview(move || {
-        // The write reports a rejection.
-        let placements = preview(&state, &spec).unwrap_or_default().placements;
-        let describe = |name: &ServiceName| {
-            let planned = placements.iter().filter(|task| task.service == *name).map(|task| task.node);
-            let present = state.service_named(name).into_iter().flat_map(|old| list_task_nodes(&state, old));
-            let (proxy, target) = find_exposed_path(&state, planned.chain(present))?;
-            let text = format!(
-                "with network_mode: host, the requests of its route would pass from {proxy} to {target} in plain \
-                 text; remove that key, or declare their network private with wharf network pool --private"
-            );
-            Some(PlannedNote::warning(NoteKind::Network, name, text))
-        };
-        Vec::from_iter(names.iter().filter_map(describe))
-    });
-    found
-        .await
-        .ok_or_else(|| Status::internal("the check of the routes failed; see the logs of the controllers"))
 }
 
 fn describe_route(rights: &Rights, stack: &str, route: ClosedRoute) -> PlannedNote {

@@ -54,7 +54,7 @@ pub(crate) fn create<'a>(name: &'a str, spec: &'a NetworkSpec) -> Handler<'a> {
 }
 
 /// Creates or changes the network of ports that are published on every node.
-fn set_ingress(state: &State, spec: &NetworkSpec) -> EventsResult {
+pub(super) fn set_ingress(state: &State, spec: &NetworkSpec) -> EventsResult {
     let allowed = NetworkSpec { encrypted: spec.encrypted, subnet: spec.subnet, ..NetworkSpec::default() };
     if *spec != allowed {
         return Err(Rejection::Invalid(format!(

@@ -4,7 +4,7 @@
 //! feature level that it needs and who may propose it. The final closure derives its events from the state.
 
 use super::{
-    console_sessions,
+    console_sessions, networks,
     rules::{Handler, Rules},
 };
 use crate::{
@@ -14,7 +14,10 @@ use crate::{
     feasibility::NodeSubnets,
     ids::{NodeId, Timestamp},
     level::Level,
-    model::{AuditEntry, Issuer, IssuerKey, ProxyRecord, ProxySettings, SiteCertificate},
+    model::{
+        AuditEntry, INGRESS_NETWORK, Issuer, IssuerKey, NetworkSpec, ProxyRecord, ProxySettings,
+        SiteCertificate,
+    },
     state::{Rejection, State, proxy::redact_proxy_record},
 };
 use std::sync::Arc;
@@ -119,14 +122,21 @@ pub(crate) fn remove_certificate(issuer: Issuer, name: &str) -> Handler<'_> {
 }
 
 /// Gives nodes their subnets of a network, as far as there are free ones, so that their proxies reach its
-/// tasks.
+/// tasks. Creates the network `ingress` if it is missing.
 pub(crate) fn extend_network<'a>(name: &'a str, nodes: &'a [NodeId]) -> Handler<'a> {
-    Rules::for_controllers(Level::FIFTH).with_events(move |state| {
+    let handler = Rules::for_controllers(Level::FIFTH).with_events(move |state| {
         let mut subnets = NodeSubnets::new(state, state.networks_by_name());
         nodes
             .iter()
             .filter(|node| state.node(**node).is_some())
             .filter_map(|node| subnets.assign_subnet(name, *node))
             .collect()
+    });
+    handler.add_events(Level::ENCRYPTION_WITHIN_SITE, move |state| {
+        if name == INGRESS_NETWORK && state.network(name).is_none() {
+            networks::set_ingress(state, &NetworkSpec::default()).unwrap_or_default()
+        } else {
+            Vec::new()
+        }
     })
 }

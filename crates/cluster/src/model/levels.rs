@@ -150,8 +150,9 @@ impl NodeDescription {
             disk_stamp,
             is_in_vpn,
             working_tunnels,
+            takes_host_routes,
         } = self;
-        if *is_in_vpn || !working_tunnels.is_empty() {
+        if *is_in_vpn || *takes_host_routes || !working_tunnels.is_empty() {
             return Level::ENCRYPTION_WITHIN_SITE;
         }
         if *disk_stamp != 0 {
@@ -206,6 +207,7 @@ impl NodeDescription {
         let mut lowered = self.clone();
         if level < Level::ENCRYPTION_WITHIN_SITE {
             lowered.is_in_vpn = false;
+            lowered.takes_host_routes = false;
             lowered.working_tunnels.clear();
         }
         lowered.keeps_points &= level >= Level::NODE_POINTS;

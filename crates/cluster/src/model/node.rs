@@ -263,6 +263,10 @@ pub struct NodeDescription {
     /// Some of the node's `plain_peers` that have answered a packet which it sent through WireGuard.
     #[serde(skip_serializing_if = "is_default")]
     pub working_tunnels: Vec<NodeId>,
+    /// True if the agent passes the connections of other nodes' proxies from the network `ingress` to tasks
+    /// with the node's network. (Since feature level 10.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub takes_host_routes: bool,
     /// Ports that the machine's firewall admits for nobody, if it rejects by default.
     #[serde(skip_serializing_if = "is_default")]
     pub closed_ports: Vec<ClosedPorts>,

@@ -23,7 +23,7 @@ use wharf_cluster::{
     },
     state::State,
 };
-use wharf_proto::v1::{ProxyCertificate, ProxyFile, ProxyNews, ProxyStatus};
+use wharf_proto::v1::{HostRoutes, ProxyCertificate, ProxyFile, ProxyNews, ProxyStatus};
 use wharf_routes::control::{Challenge, Entrance};
 
 /// Limits of an agent's status. A proxy has one port for HTTP and one for HTTPS.
@@ -57,6 +57,17 @@ impl ProxyData {
         }
     }
 
+    /// Returns the connections that a node has to take from the proxies of other nodes, if there are any.
+    pub(super) fn describe_host_routes(&self, state: &State, node: NodeId) -> Option<HostRoutes> {
+        let routes = &self.routing.host_routes;
+        let ports = routes.ports.get(&node)?;
+        Some(HostRoutes {
+            address: state.node(node)?.description.address.clone(),
+            ports: ports.iter().copied().map(u32::from).collect(),
+            proxies: routes.proxies.iter().map(ToString::to_string).collect(),
+        })
+    }
+
     /// Adds the table to a message, with the secrets and configs that it names, still encrypted.
     fn add_table(&self, state: &State, news: &mut ProxyNews) {
         news.table = self.table.clone();
@@ -80,6 +91,7 @@ pub(super) struct SentToProxy {
     ports: Option<Vec<(Entrance, u16)>>,
     /// True if the node is drained or shuts down, so that the proxy's health check has to fail.
     is_draining: bool,
+    node_address: String,
     table: Bytes,
     /// Fingerprints of the certificates that the agent has.
     certificates: BTreeSet<String>,
@@ -110,6 +122,7 @@ impl SentToProxy {
             http_port: find_port(Entrance::Http),
             https_port: find_port(Entrance::Https),
             is_draining: node.must_release_tasks(),
+            node_address: node.description.address.clone(),
             ..ProxyNews::default()
         };
         self.add_certificates(state, data, &mut news);
@@ -117,6 +130,7 @@ impl SentToProxy {
         let has_same_listeners = self.ports.as_ref() == Some(&ports) && self.is_draining == news.is_draining;
         let has_same_contents = || {
             self.table == data.table
+                && self.node_address == news.node_address
                 && self.certificates == certificates
                 && self.challenges.keys().eq(data.challenges.keys())
         };
@@ -140,6 +154,7 @@ impl SentToProxy {
         self.ports = Some(ports);
         self.certificates = certificates;
         self.is_draining = news.is_draining;
+        self.node_address.clone_from(&news.node_address);
         Some(news)
     }
 

@@ -20,8 +20,8 @@ use wharf_cluster::{
     state::State,
 };
 use wharf_proto::v1::{
-    Controllers, FloatingAddress, HeartbeatTaken, OpenStream, Pace, RemoveVolumes, ReportsTaken,
-    TasksReleased, Welcome, controller_message::Message,
+    Controllers, FloatingAddress, HeartbeatTaken, HostRoutes, NetworkNews, OpenStream, Pace, RemoveVolumes,
+    ReportsTaken, TasksReleased, Welcome, controller_message::Message,
 };
 
 /// Largest number of stream requests that wait for an agent.
@@ -106,6 +106,8 @@ pub(super) struct Session {
     pub(super) last_message: Duration,
     pub(super) network_updates: NetworkUpdates,
     pub(super) proxy: SentToProxy,
+    /// Connections of other proxies that the agent was last told to take.
+    host_routes: Option<HostRoutes>,
     assignment: Assignment,
     registries: SentSettings,
 }
@@ -129,6 +131,7 @@ impl Session {
             assignment: Assignment::new(key.node, term, key.number),
             registries: SentSettings::default(),
             proxy: SentToProxy::default(),
+            host_routes: None,
         }
     }
 
@@ -171,10 +174,14 @@ impl Session {
                     .take_changes(context.state, context.proxies, self.key.node)
                     .map(Message::ProxyNews),
             );
+            let host_routes = context.proxies.describe_host_routes(context.state, self.key.node);
+            outbox.all_networks |= host_routes != self.host_routes;
+            self.host_routes = host_routes;
         }
         // Network updates have to arrive before the tasks that use the networks.
         let update = if outbox.full_assignment || outbox.all_networks {
-            Some(self.network_updates.build_full(context.networks))
+            let host_routes = self.host_routes.clone();
+            Some(NetworkNews { host_routes, ..self.network_updates.build_full(context.networks) })
         } else {
             // Many changes are split over several updates, and the rest returns to the outbox. But if
             // tasks follow, all changes are sent now, so that new tasks find the names of all tasks that

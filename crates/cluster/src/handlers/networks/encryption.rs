@@ -8,7 +8,7 @@ use crate::{
     handlers::rules::{Handler, Rules},
     ids::NodeId,
     level::Level,
-    model::{AddressRange, AuditEntry, Node},
+    model::{AddressRange, AuditEntry, Node, NodeState},
     peer_paths::{Protection, choose_protection, is_declared_private},
     planted_bugs::{self, Bug},
     state::{Rejection, State},
@@ -32,7 +32,8 @@ pub(crate) fn set_private_ranges(ranges: &[AddressRange]) -> Handler<'_> {
 }
 
 /// Returns the events that make `ranges` the only private ones. Each pair that sends plain packets in
-/// `state`, and is outside of these ranges, continues with that until its encrypted tunnel works.
+/// `state`, and is outside of these ranges, continues with that until its encrypted tunnel works. If
+/// both nodes still report that it does, the pair switches at once, because no new report would follow.
 pub(crate) fn derive_range_change(state: &State, mut ranges: Vec<AddressRange>) -> Vec<Event> {
     // A range sorts before the ranges that it contains.
     ranges.sort_unstable();
@@ -42,7 +43,9 @@ pub(crate) fn derive_range_change(state: &State, mut ranges: Vec<AddressRange>) 
     let mut events = Vec::new();
     for (position, (node, is_private)) in nodes.iter().enumerate() {
         let peers = nodes[..position].iter().filter(|(peer, is_peer_private)| {
-            !(*is_private && *is_peer_private) && choose_protection(state, node, peer) == Protection::Private
+            let stays_private = *is_private && *is_peer_private;
+            let has_tunnel = reports_tunnel(node, peer) && reports_tunnel(peer, node);
+            !stays_private && !has_tunnel && choose_protection(state, node, peer) == Protection::Private
         });
         let peers = Vec::from_iter(peers.map(|(peer, _)| peer.id));
         if !peers.is_empty() {
@@ -53,6 +56,10 @@ pub(crate) fn derive_range_change(state: &State, mut ranges: Vec<AddressRange>) 
         events.push(Event::PrivateRangesSet { ranges });
     }
     events
+}
+
+fn reports_tunnel(node: &Node, peer: &Node) -> bool {
+    node.status.state == NodeState::Ready && node.description.working_tunnels.contains(&peer.id)
 }
 
 /// Returns the event that encrypts the traffic between a node and each of its `working_tunnels` that has

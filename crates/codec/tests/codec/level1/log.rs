@@ -113,6 +113,7 @@ fn node_commands() -> Vec<Command> {
         disk_stamp: 0,
         is_in_vpn: false,
         working_tunnels: Vec::new(),
+        takes_host_routes: false,
         closed_ports: Vec::new(),
     };
     let with_hostname =

@@ -140,6 +140,9 @@ fn after_an_upgrade_a_pair_switches_once_when_both_ends_have_a_working_tunnel() 
     report_tunnels(&mut cluster, old[2], &old[..1]);
     assert_eq!(take_protections(&mut cluster, old[0]), ["plain", "encrypted", "pending", "encrypted"]);
     assert_eq!(take_protections(&mut cluster, old[2]), ["encrypted", "pending", "pending", "encrypted"]);
+    declare_private(&mut cluster, &["10.0.0.0/24"]);
+    declare_private(&mut cluster, &[]);
+    assert!(!is_pending(&cluster, old[2]), "the agents have had no time to change their reports");
     [old[0], old[2]].into_iter().for_each(|node| report_tunnels(&mut cluster, node, &[]));
     assert!(!is_pending(&cluster, old[2]), "a broken tunnel brings no plain packets back");
 
