@@ -77,6 +77,7 @@ impl Snapshots {
             volume: self.volume.clone(),
             id: point.name,
             created: point.created,
+            stack: point.owner,
             ..SavedCopy::default()
         }));
         all.sort_by_key(|snapshot| snapshot.created);

@@ -72,7 +72,7 @@ pub(crate) use job::Job;
 pub(crate) use job_volume::JobVolume;
 pub(crate) use locks::ResourceLocks;
 pub(crate) use moves::VolumeMover;
-pub(crate) use reading::{locate_backup, read_cluster_repository};
+pub(crate) use reading::{check_snapshot, locate_backup, read_cluster_repository};
 pub(crate) use running::RunningJobs;
 pub(crate) use state_backups::{StateWork, run_due_state_backup};
 pub(crate) use task_moves::TaskMover;

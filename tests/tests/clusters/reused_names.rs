@@ -1,7 +1,14 @@
-//! A name that changes hands, with the real restic: backups and restore points stay with their volume.
+//! A name that changes hands, with the real restic: backups, snapshots and points stay with their volume.
 
 use std::{fs, path::Path};
 use wharf_tests::{Cluster, Options, import_busybox, wait_until};
+
+fn add_repository(cluster: &Cluster) {
+    let (repository, password) =
+        (cluster.path("repository"), cluster.write_file("password", "correct horse battery"));
+    fs::create_dir(&repository).expect("create a directory");
+    cluster.run_ok(&["backup", "--repository", &repository, "--password-file", &password]);
+}
 
 fn add_user(cluster: &Cluster, name: &str, stack: &str) {
     let file = cluster.path(&format!("{name}.json"));
@@ -53,10 +60,7 @@ fn list_backups(cluster: &Cluster, user: &str, volume: &str) -> Vec<String> {
 #[test]
 fn the_next_owner_of_a_name_gets_neither_backups_nor_points() {
     let mut cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::default() });
-    let (repository, password) =
-        (cluster.path("repository"), cluster.write_file("password", "correct horse battery"));
-    fs::create_dir(&repository).expect("create a directory");
-    cluster.run_ok(&["backup", "--repository", &repository, "--password-file", &password]);
+    add_repository(&cluster);
     add_user(&cluster, "ann", "shop");
     add_user(&cluster, "bob", "bank");
     cluster.run_line("--context ann volume create shop_old --node a1");
@@ -136,4 +140,68 @@ fn check_own_backups(cluster: &Cluster, earlier: &[String]) {
     assert_eq!(read_rows(cluster, "ann", "--backup latest ", "pgdata"), "second of ann");
     cluster.run_line(&format!("--context ann volume rm pgdata --backup {} --yes", earlier[0]));
     assert!(!list_backups(cluster, "ann", "pgdata").contains(&earlier[0]));
+}
+
+#[test]
+fn the_next_owner_of_a_name_gets_no_snapshot_that_a_node_has_kept() {
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
+    add_user(&cluster, "ann", "shop");
+    add_user(&cluster, "bob", "bank");
+    cluster.run_line("--context bob volume create pgdata --node a1");
+    write_rows(&cluster, "pgdata", "accounts");
+    cluster.run_line("--context bob volume snapshot pgdata --name bank");
+    assert_eq!(read_rows(&cluster, "bob", "--snapshot bank ", "pgdata"), "accounts");
+
+    // The node keeps the snapshot, like one that was out of the cluster during the removal.
+    let (points, aside) = (cluster.path("a1/volumes/.points/pgdata"), cluster.path("a1/volumes/.aside"));
+    fs::rename(&points, &aside).expect("rename a directory");
+    run_when_possible(&cluster, "volume rm pgdata --erase --yes");
+    run_when_possible(&cluster, "--context ann volume create pgdata --node a1");
+    write_rows(&cluster, "pgdata", "orders");
+    fs::rename(&aside, &points).expect("rename a directory");
+
+    cluster.run_line("--context ann volume snapshot pgdata --name shop");
+    assert_eq!(cluster.run_line("--context ann volume snapshots pgdata -o name").trim(), "shop");
+    for line in [
+        format!("cp --snapshot bank pgdata:/rows {}", cluster.path("stolen")),
+        "volume restore pgdata --snapshot bank --yes".to_owned(),
+        "volume rm pgdata --snapshot bank --yes".to_owned(),
+    ] {
+        cluster.expect_refusal(&format!("--context ann {line}"), "no snapshot bank");
+    }
+    assert_eq!(cluster.run_line("volume snapshots pgdata -o name").trim(), "bank\nshop");
+}
+
+#[test]
+fn the_backups_under_a_former_name_expire() {
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
+    add_repository(&cluster);
+    let image = import_busybox(&cluster, "1");
+    let apply = |volume: &str| {
+        let file = format!(
+            "name: bank
+services:
+  db: {{image: '{image}', command: sleep 1h, stop_signal: SIGKILL, volumes: ['data:/data']}}
+volumes:
+  data: {{name: {volume}, x-wharf-backup: {{schedule: '@every 5s', keep: {{last: 1}}}}}}
+"
+        );
+        cluster.run_ok(&["apply", "-f", &cluster.write_file("bank.yaml", &file), "--yes", "--accept-loss"]);
+    };
+    // A list fails or waits while restic deletes.
+    let list = |volume: &str| {
+        let output = cluster.run(&["volume", "backups", volume, "-o", "name"]);
+        Vec::from_iter(String::from_utf8_lossy(&output.stdout).lines().map(str::to_owned))
+    };
+    apply("bank_old");
+    write_rows(&cluster, "bank_old", "accounts");
+    wait_until("the first backup exists", 120, || list("bank_old"), |ids| !ids.is_empty());
+    cluster.run_line("down bank --yes");
+    run_when_possible(&cluster, "volume rm bank_old --yes");
+    run_when_possible(&cluster, "volume undelete bank_old --as bank_new");
+    let earlier = wait_until("the volume has its backups", 120, || list("bank_new"), |ids| !ids.is_empty());
+
+    apply("bank_new");
+    let has_only_new = |ids: &Vec<String>| !ids.is_empty() && !ids.iter().any(|id| earlier.contains(id));
+    wait_until("the earlier backups have expired", 120, || list("bank_new"), has_only_new);
 }

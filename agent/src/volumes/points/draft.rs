@@ -194,5 +194,11 @@ pub(super) fn create_header(live: &Live, name: &str, backup: &str) -> Header {
         backup: backup.to_owned(),
         ..StoredPoint::default()
     };
-    Header { summary, location: live.location.clone(), is_in_place: live.is_in_place, ..Header::default() }
+    Header {
+        summary,
+        location: live.location.clone(),
+        owner: live.owner.clone(),
+        is_in_place: live.is_in_place,
+        ..Header::default()
+    }
 }

@@ -30,6 +30,8 @@ pub(crate) struct Live {
     /// What is mounted below the data, and where a path of the node leads. A point can return only to the
     /// same location.
     pub(crate) location: String,
+    /// Text with which the leader names the stack and the id of the volume; may be empty.
+    pub(crate) owner: String,
     /// True if the store can have reflinks of the files.
     pub(crate) can_clone: bool,
     /// True if files can be renamed between the data and the store.
@@ -55,6 +57,7 @@ impl Live {
             directory,
             only,
             location: String::new(),
+            owner: String::new(),
             can_clone: false,
             can_move: false,
             keeps_deleted: false,

@@ -38,6 +38,9 @@ pub(super) struct Header {
     /// Start of the draft's last round, in milliseconds since the Unix epoch; 0 if it is unknown.
     #[prost(uint64, tag = "21")]
     pub(super) examined: u64,
+    /// See `Live::owner`. Feature level 9 has not stored this.
+    #[prost(string, tag = "22")]
+    pub(super) owner: String,
 }
 
 /// File of any type. A directory precedes its files.

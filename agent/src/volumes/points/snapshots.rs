@@ -24,6 +24,8 @@ pub(crate) struct SnapshotPoint {
     pub(crate) name: String,
     /// Milliseconds since the Unix epoch.
     pub(crate) created: u64,
+    /// See `Live::owner`.
+    pub(crate) owner: String,
     /// True if a restore has left it.
     pub(crate) expires: bool,
 }
@@ -48,11 +50,11 @@ impl Store {
             let Some((role, name)) = Role::split(&point) else { continue };
             if self.is_snapshot(role, name)? {
                 // A damaged snapshot stays in the list, so that a user can remove it.
-                let created =
-                    self.find_header(&point).ok().flatten().map_or(0, |found| found.summary.created);
+                let header = self.find_header(&point).ok().flatten().unwrap_or_default();
                 snapshots.push(SnapshotPoint {
                     name: name.to_owned(),
-                    created,
+                    created: header.summary.created,
+                    owner: header.owner,
                     expires: role == Role::Replaced,
                 });
             }

@@ -72,7 +72,7 @@ impl Worker {
     /// Takes the steps that arrive in `stream` for the volume `name`, until the stream ends or a step fails.
     pub(crate) async fn run_volume_job(
         self: &Arc<Self>,
-        OpenVolume { name, has_limit, path, is_in_place, is_stand_in }: OpenVolume,
+        OpenVolume { name, has_limit, path, is_in_place, is_stand_in, owner }: OpenVolume,
         sender: &mpsc::Sender<StreamData>,
         stream: &mut Streaming<StreamData>,
     ) -> Result<()> {
@@ -92,6 +92,7 @@ impl Worker {
             cancelled.clone(),
             progress.clone(),
         );
+        files.owner = owner;
         files.stand_in = is_stand_in.then(|| StandInMount::share(self.clone(), &name));
         let files = Some(Arc::new(Mutex::new(files)));
         let mut job = Job {

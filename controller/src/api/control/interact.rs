@@ -101,7 +101,7 @@ pub(super) async fn start_interaction(
         target::check_start(&state, &target)?;
     }
     if let Some(interaction::What::CopyVolume(request)) = &mut interaction.what {
-        volume::unlock_backup(&call, &sessions, &interaction.target, target.node, request).await?;
+        volume::unlock_origin(&call, &sessions, &interaction.target, target.node, request).await?;
     }
     // Open the stream to the agent.
     let task = target.task.map(|task| task.to_string()).unwrap_or_default();

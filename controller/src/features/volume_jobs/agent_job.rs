@@ -13,7 +13,7 @@ use crate::leader::{
     agent_errors,
     dispatcher::{AgentStream, Replies, Sessions},
 };
-use wharf_cluster::{ids::NodeId, state::State};
+use wharf_cluster::{backup::describe_backup_owner, ids::NodeId, state::State};
 use wharf_proto::v1::{
     OpenVolume, StepFailure, StreamData, VolumeReply, VolumeStep, open_stream::What, stream_data::Data,
     volume_step::Step,
@@ -105,6 +105,7 @@ impl AgentJob {
             path: path.unwrap_or_default().to_owned(),
             is_in_place: known.is_some_and(|known| known.find_origin().is_some()),
             is_stand_in: known.is_some_and(|known| known.backups.is_stand_in),
+            owner: known.map(|known| describe_backup_owner(known)).unwrap_or_default(),
         });
         let job = Self::open_job(sessions, id, node, what).await?;
         Ok(AgentJob { shown_in: Some((running.clone(), volume.to_owned())), ..job })

@@ -14,6 +14,7 @@ use super::{
     Job, JobVolume, MAX_VOLUMES,
     attempts::{self, ChooseAccess, Upload},
     capture::OpenVolume,
+    former_names,
     repositories::{self, Access},
     sharing::{read_last_warning, warn_if_same_disk, warn_if_unshared},
 };
@@ -91,7 +92,10 @@ async fn create(
     choose_access: ChooseAccess,
 ) -> Result<()> {
     LevelNeed::Backups.check(&job.core.published.state())?;
-    job.lock_resources(volumes.iter().flat_map(JobVolume::list_resources).collect()).await;
+    // Retention also deletes in the repositories of former names.
+    let former = Vec::from_iter(volumes.iter().flat_map(|volume| former_names::list(job, volume)));
+    let resources = volumes.iter().chain(&former).flat_map(JobVolume::list_resources).collect();
+    job.lock_resources(resources).await;
     let mut results = Results { job, due, by_volume: BTreeMap::new() };
     let ended =
         tokio::time::timeout(MAX_DURATION, Box::pin(copy_and_upload(volumes, choose_access, &mut results)))

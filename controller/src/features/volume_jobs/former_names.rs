@@ -12,20 +12,23 @@ use super::{
 use wharf_cluster::{access::Action, backup::list_cluster_names};
 use wharf_proto::v1::{SavedCopy, StepFailure};
 
+/// Returns a volume under each of its former names.
+pub(super) fn list(job: &Job, volume: &JobVolume) -> Vec<JobVolume> {
+    let names = job.core.published.state().volume(&volume.source).map(|known| known.former_names.clone());
+    let others = names.into_iter().flatten().filter(|name| **name != *volume.source);
+    others.map(|name| JobVolume { former_name: Some(name), ..volume.clone() }).collect()
+}
+
 /// Returns the backups under each former name of a volume, with the volume for a job that reads them.
 pub(super) async fn list_backups(
     job: &Job,
     volume: &JobVolume,
     action: Action,
 ) -> Result<Vec<(JobVolume, Vec<SavedCopy>)>> {
-    let names = job.core.published.state().volume(&volume.source).map(|known| known.former_names.clone());
     let mut lists = Vec::new();
-    for name in names.unwrap_or_default() {
-        if *name != *volume.source {
-            let former = JobVolume { former_name: Some(name), ..volume.clone() };
-            let backups = Box::pin(read(job, &former, action)).await?;
-            lists.push((former, backups));
-        }
+    for former in list(job, volume) {
+        let backups = Box::pin(read(job, &former, action)).await?;
+        lists.push((former, backups));
     }
     Ok(lists)
 }

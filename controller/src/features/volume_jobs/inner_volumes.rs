@@ -6,9 +6,10 @@ use anyhow::Result;
 use super::{
     Job, JobVolume,
     restore::{Origin, choose_backups, open_backups},
+    snapshots,
 };
-use wharf_cluster::backup::list_cluster_names;
-use wharf_proto::v1::{NoArguments, SavedCopy, volume_step::Step};
+use wharf_cluster::{access::Action, backup::list_cluster_names};
+use wharf_proto::v1::SavedCopy;
 
 /// Returns `volumes` without the inner volumes that have no part in `origin`.
 pub(super) async fn select(job: &Job, volumes: &[JobVolume], origin: Origin<'_>) -> Result<Vec<JobVolume>> {
@@ -39,8 +40,9 @@ async fn list_with_snapshot(job: &Job, volumes: &[JobVolume], name: &str) -> Res
     let mut names = Vec::new();
     for volume in volumes {
         if volume.is_inner {
-            let snapshots = job.open(volume).await?.run(Step::ListSnapshots(NoArguments {})).await?.copies;
-            if snapshots.iter().any(|snapshot| snapshot.id == name) {
+            let found =
+                snapshots::read_list(job, &mut job.open(volume).await?, volume, Action::Deploy).await?;
+            if found.iter().any(|snapshot| snapshot.id == name) {
                 names.push(volume.name.clone());
             }
         }

@@ -1,4 +1,4 @@
-//! Reads repositories for other features, without changing or locking anything.
+//! Reads repositories and snapshots for other features, without changing or locking anything.
 
 use std::sync::Arc;
 
@@ -12,6 +12,7 @@ use super::{
     repositories::Access,
     restore::{choose_backups, open_backups},
     running::LIST,
+    snapshots,
 };
 use crate::{access::Call, core::Core, leader::dispatcher::Sessions};
 use wharf_cluster::{
@@ -25,6 +26,31 @@ use wharf_proto::v1::{OpenRepository, OpenVolume, StepFailure, open_stream::What
 /// Each job of an agent needs the name of a volume, although a probe uses none.
 const PROBE_VOLUME: &str = "wharf-reading-probe";
 
+/// Returns a job of the caller that reads the copies of a volume through `node`.
+fn start_job(call: &Call, sessions: &Arc<Sessions>, name: &str, node: NodeId) -> Result<(Job, JobVolume)> {
+    let state = call.core.published.state();
+    let known = state.volume(name).with_context(|| format!("volume {name} was removed"))?;
+    let volume = JobVolume::find_for_node(&state, known, node)?;
+    let running =
+        call.core.extension::<RunningJobs>().add(&state, LIST, vec![name.to_owned()], /* stack */ None);
+    // A copy has no way to show the notes of a job.
+    let (client, _notes) = mpsc::unbounded_channel();
+    let job = Job::new(call.core.clone(), sessions.clone(), running, Some((client, call.rights().clone())));
+    Ok((job, volume))
+}
+
+/// Fails if the snapshot `wanted` on `node` is of an earlier volume with this name, and not for the caller.
+pub(crate) async fn check_snapshot(
+    call: &Call,
+    sessions: &Arc<Sessions>,
+    name: &str,
+    node: NodeId,
+    wanted: &str,
+) -> Result<()> {
+    let (job, volume) = start_job(call, sessions, name, node)?;
+    snapshots::check_access(&job, &mut job.open(&volume).await?, &volume, wanted).await
+}
+
 /// Returns the id of the backup `wanted` of a volume, and what `node` needs to read it. The caller gets only
 /// a backup that it could restore.
 pub(crate) async fn locate_backup(
@@ -34,17 +60,11 @@ pub(crate) async fn locate_backup(
     node: NodeId,
     wanted: &str,
 ) -> Result<(String, OpenRepository)> {
-    let state = call.core.published.state();
-    let known = state.volume(name).with_context(|| format!("volume {name} was removed"))?;
-    let volume = JobVolume::find_for_node(&state, known, node)?;
-    let running =
-        call.core.extension::<RunningJobs>().add(&state, LIST, vec![name.to_owned()], /* stack */ None);
-    // A copy has no way to show the notes of a job.
-    let (client, _notes) = mpsc::unbounded_channel();
-    let job = Job::new(call.core.clone(), sessions.clone(), running, Some((client, call.rights().clone())));
+    let (job, volume) = start_job(call, sessions, name, node)?;
     let volume = Box::pin(former_names::locate_one(&job, &volume, wanted)).await?;
     let (_, backups) = open_backups(&job, &volume, wanted).await?;
-    let chosen = choose_backups(&[(name, backups)], wanted, &list_cluster_names(&state))?;
+    let chosen =
+        choose_backups(&[(name, backups)], wanted, &list_cluster_names(&call.core.published.state()))?;
     match (chosen.into_iter().next(), volume.open_repository(&call.core, Some(call.rights()), Access::Read)?)
     {
         (Some(backup), Step::OpenRepository(repository)) => Ok((backup.id, repository)),

@@ -179,37 +179,83 @@ pub(super) async fn delete_expired(job: &Job, agent: &mut AgentJob, volume: &Job
     if policy.schedule.is_some() && job.rights.is_some() {
         return String::new();
     }
-    let delete = async {
-        job.running.begin_step(&format!("deleting old backups of {}", volume.name));
-        let copies = agent.run(Step::ListBackups(volume.name.clone())).await?.copies;
-        let backups = Vec::from_iter(copies.iter().map(convert));
-        let Some(needed) = Box::pin(list_backups_of_points(job, &volume.name)).await? else {
-            return Ok(String::new());
-        };
-        let state = job.core.published.state();
-        // Delete nothing if the policy has changed since the start of the job, or if the volume's data was
-        // replaced meanwhile, which pauses its backups.
-        let Some(current) = volume.find_record(&state).filter(|found| {
-            !found.backups.paused
-                && !found.data.is_missing()
-                && find_backup_policy(&state, found).as_deref() == Some(policy)
-        }) else {
-            return Ok(String::new());
-        };
-        // The repository can also have backups of other clusters, and of earlier volumes with this name.
-        let now = job.core.proposer.now();
-        let inherited = list_inherited_names(&state, policy, &backups, now);
-        let own = backups.iter().filter(|backup| {
-            backup.is_own(&state, current)
-                || (inherited.contains(&backup.cluster) && backup.is_of(&state, current, &current.name))
-        });
-        // Repositories store whole seconds.
-        let start = find_default_start(&state, current).unwrap_or_default().0 / 1_000;
-        let ruled = own.filter(|backup| backup.at.0 / 1_000 >= start && !needed.contains(&backup.id));
-        let expired = find_expired(policy, ruled, now);
-        delete_backups(agent, &expired).await
+    describe_deletion(Box::pin(apply_retention(job, agent, volume, policy)).await)
+}
+
+/// Applies the rules to the backups under all names of a volume together.
+async fn apply_retention(
+    job: &Job,
+    agent: &mut AgentJob,
+    volume: &JobVolume,
+    policy: &BackupPolicy,
+) -> Result<String> {
+    job.running.begin_step(&format!("deleting old backups of {}", volume.name));
+    let copies = agent.run(Step::ListBackups(volume.name.clone())).await?.copies;
+    let mut texts = Vec::new();
+    let mut lists = vec![(volume.clone(), copies)];
+    match Box::pin(former_names::list_backups(job, volume, Action::Deploy)).await {
+        Ok(former) => lists.extend(former),
+        // The rules then keep at least as many of the other backups.
+        Err(reason) => texts.push(describe_deletion(Err(reason.context("under a former name")))),
+    }
+    let Some(needed) = Box::pin(list_backups_of_points(job, &volume.name)).await? else {
+        return Ok(texts.concat());
     };
-    describe_deletion(delete.await)
+    let expired = select_expired(job, volume, policy, &lists, &needed);
+    for (named, copies) in &lists {
+        let is_here = |backup: &&StoredBackup| copies.iter().any(|copy| copy.id == backup.id);
+        let backups = Vec::from_iter(expired.iter().filter(is_here));
+        if backups.is_empty() {
+            continue;
+        }
+        let deleted = if named.former_name.is_none() {
+            delete_backups(agent, &backups).await
+        } else {
+            match open(job, named, Access::Write).await {
+                Ok(mut other) => delete_backups(&mut other, &backups).await,
+                Err(reason) => Err(reason),
+            }
+        };
+        texts.push(describe_deletion(deleted));
+    }
+    Ok(texts.join("; "))
+}
+
+/// Returns the expired backups in `lists`, which has those under each name of a volume. Restore points take
+/// files from the `needed` ones.
+fn select_expired(
+    job: &Job,
+    volume: &JobVolume,
+    policy: &BackupPolicy,
+    lists: &[(JobVolume, Vec<SavedCopy>)],
+    needed: &[String],
+) -> Vec<StoredBackup> {
+    let state = job.core.published.state();
+    // Delete nothing if the policy has changed since the start of the job, or if the volume's data was
+    // replaced meanwhile, which pauses its backups.
+    let Some(current) = volume.find_record(&state).filter(|found| {
+        !found.backups.paused
+            && !found.data.is_missing()
+            && find_backup_policy(&state, found).as_deref() == Some(policy)
+    }) else {
+        return Vec::new();
+    };
+    // A repository can also have backups of other clusters, and of other volumes with the name.
+    let now = job.core.proposer.now();
+    let all = Vec::from_iter(lists.iter().flat_map(|(_, copies)| copies).map(convert));
+    let inherited = list_inherited_names(&state, policy, &all, now);
+    let mut own = Vec::new();
+    for (named, copies) in lists {
+        let name = named.get_stored_name();
+        own.extend(copies.iter().map(convert).filter(|backup| {
+            backup.is_own(&state, current, name)
+                || (inherited.contains(&backup.cluster) && backup.is_of(&state, current, name))
+        }));
+    }
+    // Repositories store whole seconds.
+    let start = find_default_start(&state, current).unwrap_or_default().0 / 1_000;
+    let ruled = own.iter().filter(|backup| backup.at.0 / 1_000 >= start && !needed.contains(&backup.id));
+    find_expired(policy, ruled, now).into_iter().cloned().collect()
 }
 
 /// Returns the ids of the backups from which restore points of a volume take changed files. Only their nodes

@@ -31,7 +31,7 @@ use super::{
     kept_files, later_backups,
     locks::Resource,
     repositories::{self, Access},
-    standbys,
+    snapshots, standbys,
 };
 use crate::core::legacy::{LevelNeed, ignore_unsupported};
 use wharf_cluster::{
@@ -368,7 +368,9 @@ async fn load<'a>(job: &Job, volumes: &'a [JobVolume], origin: Origin<'_>) -> Re
     match origin {
         Origin::Snapshot(name) => {
             for volume in volumes.iter().filter(|volume| !volume.is_csi) {
-                agents.push(OpenVolume { volume, agent: job.open(volume).await? });
+                let mut agent = job.open(volume).await?;
+                snapshots::check_access(job, &mut agent, volume, name).await?;
+                agents.push(OpenVolume { volume, agent });
                 steps.push(LoadStep {
                     note: format!("copying snapshot {name} of {}", volume.name),
                     step: Step::LoadSnapshot(name.to_owned()),

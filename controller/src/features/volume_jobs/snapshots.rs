@@ -1,15 +1,23 @@
 //! Creates, lists and removes snapshots: copies of volumes that stay on their nodes, or in their CSI drivers.
+//!
+//! A node that has missed the removal of a volume still has its snapshots when another volume gets the name.
+//! So each stores the stack and the id of its volume, and permissions follow these as they do for backups.
 
 use anyhow::{Context, Result, bail};
 
 use super::{
     Job, JobVolume,
+    agent_job::AgentJob,
     capture::{OpenVolume, Start, capture},
     csi,
     locks::Resource,
     standbys,
 };
-use wharf_proto::v1::{NoArguments, volume_step::Step};
+use wharf_cluster::{
+    access::Action,
+    backup::{StoredBackup, list_cluster_names},
+};
+use wharf_proto::v1::{NoArguments, SavedCopy, volume_step::Step};
 
 /// Makes a snapshot `name` of each volume. All of them have the data of one moment.
 pub(super) async fn create(job: &Job, volumes: &[JobVolume], name: &str) -> Result<()> {
@@ -46,10 +54,47 @@ pub(super) async fn list(job: &Job, volumes: &[JobVolume]) -> Result<()> {
         job.send_copies(if volume.is_csi {
             csi::list_snapshots(job, volume)?
         } else {
-            job.open(volume).await?.run(Step::ListSnapshots(NoArguments {})).await?.copies
+            read_list(job, &mut job.open(volume).await?, volume, Action::Read).await?
         });
     }
     Ok(())
+}
+
+/// Returns the snapshots on a volume's node with which the job's user may take `action`.
+pub(super) async fn read_list(
+    job: &Job,
+    agent: &mut AgentJob,
+    volume: &JobVolume,
+    action: Action,
+) -> Result<Vec<SavedCopy>> {
+    let mut snapshots = agent.run(Step::ListSnapshots(NoArguments {})).await?.copies;
+    snapshots.retain(|snapshot| is_allowed(job, volume, snapshot, action));
+    Ok(snapshots)
+}
+
+/// Fails as for a missing snapshot if the job's user may not use the snapshot `name`.
+pub(super) async fn check_access(
+    job: &Job,
+    agent: &mut AgentJob,
+    volume: &JobVolume,
+    name: &str,
+) -> Result<()> {
+    let snapshots = agent.run(Step::ListSnapshots(NoArguments {})).await?.copies;
+    if snapshots.iter().any(|found| found.id == name && !is_allowed(job, volume, found, Action::Deploy)) {
+        bail!("there is no snapshot {name}; to list them: wharf volume snapshots {}", volume.name);
+    }
+    Ok(())
+}
+
+/// The request was checked for the volume itself. A snapshot without an id counts as one of that volume.
+fn is_allowed(job: &Job, volume: &JobVolume, snapshot: &SavedCopy, action: Action) -> bool {
+    let Some(rights) = &job.rights else { return true };
+    let state = job.core.published.state();
+    let cluster = list_cluster_names(&state).into_iter().next().unwrap_or_default();
+    let stored = StoredBackup { cluster, ..StoredBackup::with_owner(&snapshot.stack) };
+    stored.volume.is_none()
+        || stored.volume == volume.id
+        || stored.is_allowed(&state, rights, action, &volume.name)
 }
 
 pub(super) async fn remove(job: &Job, volumes: &[JobVolume], name: &str) -> Result<()> {
@@ -57,7 +102,9 @@ pub(super) async fn remove(job: &Job, volumes: &[JobVolume], name: &str) -> Resu
         if volume.is_csi {
             csi::remove_snapshot(job, volume, name).await?;
         } else {
-            drop(job.open(volume).await?.run(Step::RemoveSnapshot(name.to_owned())).await?);
+            let mut agent = job.open(volume).await?;
+            check_access(job, &mut agent, volume, name).await?;
+            agent.run(Step::RemoveSnapshot(name.to_owned())).await?;
         }
     }
     Ok(())

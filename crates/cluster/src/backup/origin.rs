@@ -118,10 +118,10 @@ impl StoredBackup {
         is_same && list_cluster_names(state).contains(&self.cluster)
     }
 
-    /// Returns whether this cluster has made the backup of this volume under its present name.
+    /// Returns whether this cluster has made the backup, which is stored under `name`, of this volume.
     #[must_use]
-    pub fn is_own(&self, state: &State, volume: &Volume) -> bool {
-        list_cluster_names(state).first() == Some(&self.cluster) && self.is_of(state, volume, &volume.name)
+    pub fn is_own(&self, state: &State, volume: &Volume, name: &str) -> bool {
+        list_cluster_names(state).first() == Some(&self.cluster) && self.is_of(state, volume, name)
     }
 
     /// Returns the stack whose users may have this backup: that of its volume while the cluster knows the

@@ -147,7 +147,7 @@ fn backups_by_hand_and_by_schedule_do_not_push_each_other_out() {
 fn backups_of_the_original_cluster_and_of_an_earlier_volume_are_not_own() {
     let (mut world, ..) = create_saved_volume();
     let is_own = |world: &World, backup: &StoredBackup| {
-        backup.is_own(&world.state, world.state.volume(VOLUME).unwrap())
+        backup.is_own(&world.state, world.state.volume(VOLUME).unwrap(), VOLUME)
     };
     let original = list_cluster_names(&world.state).remove(0);
     let backup = StoredBackup { at: world.now, cluster: original.clone(), ..StoredBackup::default() };

@@ -195,7 +195,10 @@ fn an_undeleted_volume_gets_no_backups_of_a_namesake() {
 
         let volume = get_volume(&world, NAME);
         assert!(!may_restore(&world, "shop", &foreign) && may_restore(&world, "bank", &foreign));
-        assert!(!foreign.is_own(&world.state, &volume), "the retention of Ann's volume would delete it");
+        assert!(
+            !foreign.is_own(&world.state, &volume, &volume.name),
+            "the retention of Ann's volume would delete it"
+        );
         assert_eq!(list_latest(&world, &[foreign]), "", "an admin would restore it into Ann's volume");
         assert!(may_restore(&world, "shop", &own));
         if level == Level::NEWEST {
@@ -214,7 +217,9 @@ fn the_latest_backup_is_one_of_the_volume_itself_if_it_has_any() {
     let id = delete(&mut world, NAME);
     create_volume(&mut world, "shop", NAME, node);
     assert_eq!(list_latest(&world, std::slice::from_ref(&first)), "first");
-    assert!(may_restore(&world, "shop", &first) && !first.is_own(&world.state, &get_volume(&world, NAME)));
+    assert!(
+        may_restore(&world, "shop", &first) && !first.is_own(&world.state, &get_volume(&world, NAME), NAME)
+    );
     let both = [first, back_up(&world, NAME, "empty")];
     erase(&mut world, NAME);
     undelete(&mut world, id, NAME);
@@ -235,7 +240,7 @@ fn the_rights_to_a_backup_follow_its_volume_to_another_stack() {
     assert!(may_restore(&world, "run", &backup) && !may_restore(&world, "bank", &backup));
     apply_bank(&mut world, "db:1", "bank_data");
     assert!(!may_restore(&world, "run", &backup) && may_restore(&world, "bank", &backup));
-    assert!(backup.is_own(&world.state, &get_volume(&world, "bank_data")));
+    assert!(backup.is_own(&world.state, &get_volume(&world, "bank_data"), "bank_data"));
     // Another cluster counts its own ids.
     assert!(!may_restore(&world, "bank", &StoredBackup { cluster: "other".to_owned(), ..backup }));
 }
@@ -299,7 +304,9 @@ fn existing_points_get_the_id_of_their_own_volume_only() {
     let backup = back_up(&world, NAME, "old");
     move_away(&mut world, node);
     assert_eq!(raise(&mut world), 1);
-    assert!(backup.is_own(&world.state, &get_volume(&world, NAME)) && may_restore(&world, "bank", &backup));
+    assert!(
+        backup.is_own(&world.state, &get_volume(&world, NAME), NAME) && may_restore(&world, "bank", &backup)
+    );
     run(&mut world, Command::RemoveVolume { name: NAME.to_owned(), force: true });
     assert!(world.state.node(node).unwrap().volumes.awaits_removal(NAME));
 

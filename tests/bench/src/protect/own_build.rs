@@ -39,7 +39,7 @@ pub(super) fn measure(wiki: &Wiki, rounds: u64, case: &str, report: &mut Report)
         let request = || fetch(cluster.client_host(), ADDRESS).is_err();
         let failures = sample(request, || output = cluster.run_ok(&command));
         let failed = failures.into_iter().filter(|has_failed| *has_failed).count();
-        Ok((start.elapsed(), failed, output.contains("wiki_tables")))
+        Ok((start.elapsed(), failed, output.contains("a restore point keeps wiki_tables")))
     };
     update(&[])?;
     let (mut added, mut failures) = (Vec::new(), Vec::new());

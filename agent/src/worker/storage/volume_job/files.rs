@@ -72,6 +72,8 @@ pub(super) struct JobFiles {
     /// True if the volume has a size limit.
     has_limit: bool,
     node_path: Option<NodePath>,
+    /// See `Live::owner`.
+    pub(super) owner: String,
     cancelled: CancellationToken,
     progress: Arc<Progress>,
     scanner: Option<Scanner>,
@@ -106,6 +108,7 @@ impl JobFiles {
             name,
             has_limit,
             node_path,
+            owner: String::new(),
             cancelled,
             progress,
             scanner: None,

@@ -7,7 +7,7 @@ use tonic::Status;
 use super::target::InteractionTarget;
 use crate::{
     access::{Call, refuse},
-    features::volume_jobs::{JobVolume, locate_backup},
+    features::volume_jobs::{JobVolume, check_snapshot, locate_backup},
     leader::dispatcher::Sessions,
 };
 use wharf_cluster::{
@@ -131,8 +131,9 @@ fn choose_reader(state: &State, volume: &Volume) -> Option<NodeId> {
     nodes.first().map(|node| node.id)
 }
 
-/// For a copy out of a backup of the volume `name`: writes its id and its repository into `request`.
-pub(super) async fn unlock_backup(
+/// Checks that the client may read the snapshot or backup of the volume `name` out of which it copies. For a
+/// backup, writes its id and its repository into `request`.
+pub(super) async fn unlock_origin(
     call: &Call,
     sessions: &Arc<Sessions>,
     name: &str,
@@ -141,12 +142,20 @@ pub(super) async fn unlock_backup(
 ) -> Result<(), Status> {
     let Some(Direction::CopySaved(copy)) = &mut request.direction else { return Ok(()) };
     copy.repository = None;
-    let Some(Origin::Backup(wanted)) = &mut copy.origin else { return Ok(()) };
-    let (id, repository) = Box::pin(locate_backup(call, sessions, name, node, wanted))
-        .await
-        .map_err(|error| call.confine_error(Status::failed_precondition(format!("{error:#}"))))?;
-    *wanted = id;
-    copy.repository = Some(repository);
+    let convert =
+        |error: anyhow::Error| call.confine_error(Status::failed_precondition(format!("{error:#}")));
+    match &mut copy.origin {
+        Some(Origin::Backup(wanted)) => {
+            let (id, repository) =
+                Box::pin(locate_backup(call, sessions, name, node, wanted)).await.map_err(convert)?;
+            *wanted = id;
+            copy.repository = Some(repository);
+        }
+        Some(Origin::Snapshot(wanted)) if !call.rights().is_admin() => {
+            Box::pin(check_snapshot(call, sessions, name, node, wanted)).await.map_err(convert)?;
+        }
+        Some(Origin::Snapshot(_) | Origin::Point(_)) | None => {}
+    }
     Ok(())
 }
 

@@ -82,6 +82,7 @@ impl JobFiles {
         live.can_move &= !self.has_limit;
         live.keeps_deleted = self.find_bind_source().is_none() && find_unit(volumes, &self.name).is_some();
         live.is_in_place = self.is_in_place();
+        live.owner.clone_from(&self.owner);
         Ok(live)
     }
 
