@@ -6,7 +6,7 @@ use super::{Disk, Node};
 const FILES: usize = 100;
 
 fn create_node() -> Node {
-    let node = Node::new(Disk::Ext4, 128);
+    let node = Node::new(Disk::Ext4, 400);
     for number in 0..FILES {
         node.write(&format!("pages/{number}"), 200 + number * 600);
     }
