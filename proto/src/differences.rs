@@ -1,5 +1,5 @@
-//! Differences in messages. A message has them twice: as values, and as texts for released clients and for
-//! users' scripts. The texts are always made from the values.
+//! Differences in messages. A message has them twice: as values, and as texts for users' scripts. The texts
+//! are always made from the values.
 
 use crate::{
     stored_texts_of_changes::parse_difference,

@@ -61,7 +61,8 @@ impl PlannedNote {
         PlannedNote { text, fact: self.text, explanation: explanation.to_owned(), ..self }
     }
 
-    /// Returns the severity. Released controllers only tell whether a note is a warning.
+    /// Returns the severity. Plans that were stored below feature level 9 only tell whether a note is a
+    /// warning.
     #[must_use]
     pub fn read_severity(&self) -> Severity {
         let fallback = if self.is_warning { Severity::Warning } else { Severity::Note };

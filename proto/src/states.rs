@@ -181,10 +181,10 @@ impl v1::Service {
 
 impl v1::JobRun {
     /// Returns the id of the run's last task, whose log explains the result, or an empty text if no task is
-    /// left. Controllers below feature level 6 do not send the last task, so the first task is returned then.
+    /// left.
     #[must_use]
     pub fn find_task_with_log(&self) -> &str {
-        self.last_task.as_ref().unwrap_or(&self.task)
+        self.last_task.as_deref().unwrap_or_default()
     }
 
     /// Returns the state of the run.

@@ -229,7 +229,7 @@ impl Access {
                 .check(User::Account(user.id.clone()), checked_repository.as_deref().unwrap_or_default())
                 .await?
         };
-        // Older controllers issue certificates without a mark, and name none.
+        // Only the accounts of tokens have a mark.
         if !user.token_mark.is_empty()
             && !rights.token_mark.is_empty()
             && user.token_mark != rights.token_mark

@@ -149,9 +149,6 @@ fn warn_of_access(args: &ServeArgs, scheme: &str) {
     } else if scheme == "http" && !args.listen.ip().is_loopback() {
         tracing::warn!("--plain-http: passwords are sent without encryption");
     }
-    if args.require_client_cert {
-        tracing::info!("--require-client-cert has no effect: pushes always need an identity");
-    }
     if args.anonymous_access() == AnonymousAccess::None {
         tracing::info!("clients need an account or a certificate of the cluster, also to pull");
     }

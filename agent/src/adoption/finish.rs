@@ -92,7 +92,7 @@ async fn list_remnants(
             continue;
         }
         let mut remnant = Remnant::new("container", &listed.id, listed.name());
-        // Its service has no task here, or an older agent has adopted it.
+        // Its service has no task here, or the stored record is from before containers' own files were moved.
         let may_have_data = recorded.iter().any(|known| known.id == listed.id && !is_task(known))
             && !records.iter().any(|record| record.moved_containers.contains(&listed.id));
         if may_have_data {

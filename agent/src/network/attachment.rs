@@ -206,9 +206,8 @@ impl From<&PublishedPort> for model::PublishedPort {
     }
 }
 
-/// Key under which the ports are stored instead of `ports`, if only some sources may connect to them. An
-/// older agent ignores `allowed_sources`, so after a downgrade it would publish the ports to everyone if it
-/// found them.
+/// Key under which the ports are stored instead of `ports`, if only some sources may connect to them. Stored
+/// attachments have this key, and agents of feature level 9 read it after a downgrade.
 const LIMITED_PORTS: &str = "limited_ports";
 
 fn encode_attachment(attached: &Attachment) -> serde_json::Result<Vec<u8>> {

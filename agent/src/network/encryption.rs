@@ -121,8 +121,9 @@ impl Encryption {
         let request =
             Request::SetPeers { tunnel_address, node_address, peers: peers.nodes.clone(), key_lifetime };
         let client = ProcessClient(&self.options);
-        // A running process stays in use, because a new one would have another key. The exception is an older
-        // version without support for NAT, which is replaced if NAT or a relay is involved.
+        // A running process stays in use, because a new one would have another key. The exception is one
+        // without support for NAT that has outlived an upgrade, which is replaced if NAT or a relay is
+        // involved.
         let needs_nat_support = peers.needs_process || peers.nodes.iter().any(|peer| peer.way.passes_nat());
         let may_use_running_process =
             !needs_nat_support || client.send_if_running(&Request::ConfirmNatSupport).await.is_some();

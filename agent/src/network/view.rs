@@ -210,9 +210,8 @@ pub struct Service {
     pub ports: BTreeMap<(u16, Protocol), u16>,
     /// Set if a node sends connections to these ports to its own tasks, as long as it has any.
     pub local: bool,
-    /// Published ports of a service that has `allowed_sources`. Its `ports` are then empty. The field is
-    /// separate so that an older agent, which reads the stored view but ignores `allowed_sources`, does not
-    /// open these ports to everyone.
+    /// Published ports of a service that has `allowed_sources`. Its `ports` are then empty. The stored view
+    /// has them under this name.
     #[serde(default, with = "pairs")]
     pub limited_ports: BTreeMap<(u16, Protocol), u16>,
     /// Addresses that may connect to `limited_ports`.

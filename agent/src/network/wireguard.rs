@@ -200,7 +200,7 @@ pub(super) struct Peers {
     pub(super) needs_process: bool,
 }
 
-/// Request to the encryption process, as one line of JSON. The process may be of an older version. So the
+/// Request to the encryption process, as one line of JSON. The process outlives upgrades of the agent. So the
 /// names in the JSON text must not change, and new fields must be optional.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Request {

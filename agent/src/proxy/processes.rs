@@ -154,8 +154,7 @@ impl Processes {
         for (name, process) in &mut self.known {
             let is_active = *name == self.active_name;
             // A canary is a task of a rollout that gets only a share of the requests. Other processes than
-            // the active one get no canaries: an older program may take them for ordinary tasks, and nobody
-            // reads its counters.
+            // the active one get no canaries: nobody reads their counters.
             let without_canaries = (!is_active).then(|| omit_canaries(servers.clone()));
             let servers = without_canaries.as_ref().unwrap_or(&servers);
             let updated =

@@ -74,7 +74,7 @@ pub struct TaskAssignment {
     /// For the targets of mounts: the number of the last time that a user accepted what this node has in
     /// place of their data. May change later. `None` if the controllers keep no records of data.
     pub accepted_data: Option<BTreeMap<String, u64>>,
-    /// Treatment of the paths that only the image declares. Older controllers do not send it.
+    /// Treatment of the paths that only the image declares. Old stored assignments lack it.
     pub image_volumes: Option<ImageVolumePlan>,
     /// Full names of the services that this service depends on.
     pub depends_on: Vec<String>,
@@ -138,7 +138,7 @@ pub struct TaskAssignment {
     pub predecessors: Vec<TaskId>,
     /// Present during a live migration of the task from or to this node.
     pub moving: Option<AssignedMove>,
-    /// Facts for measurements and logs that outlive the task. Older controllers do not send them.
+    /// Facts for measurements and logs that outlive the task. Old stored assignments lack them.
     pub origin: Option<v1::TaskOrigin>,
     /// Addresses that may connect to the ports which the task publishes on this node.
     pub allowed_sources: AllowedSources,
@@ -254,8 +254,7 @@ impl TryFrom<v1::AssignedTask> for TaskAssignment {
         });
         let allowed_sources = convert::parse_effective_sources(&message.allowed_sources)?;
         let mut container = message.container.unwrap_or_default();
-        // Ports that only some addresses may reach are sent separately, so that an older agent, which cannot
-        // enforce that, does not publish them.
+        // Ports that only some addresses may reach are sent separately.
         container.ports.extend(message.limited_ports);
         let mut container: Result<ContainerSpec, Invalid> = container.try_into();
         if let Ok(spec) = &mut container {

@@ -90,8 +90,8 @@ impl StopHooks {
 }
 
 const FILE_NAME: &str = "prepared.json";
-/// File that older agents created once all `post_start` hooks had run. It is only read, for containers that
-/// such an agent has started.
+/// Former mark that all `post_start` hooks have run. It is only read, for containers that have outlived
+/// upgrades.
 const POST_START_DONE: &str = "post_start.done";
 /// File with the number of `post_start` hooks that have run.
 const POST_START_COUNT: &str = "post_start.count";

@@ -87,8 +87,8 @@ fn create_record(task: &TaskAssignment) -> Option<RemovedLog> {
     if task.moving.is_some() {
         return None;
     }
-    // Older controllers send no origin, which names the stack. Without it, nobody could tell who may read the
-    // log.
+    // An old stored assignment has no origin, which names the stack. Without it, nobody could tell who may
+    // read the log.
     let origin = task.origin.as_ref()?;
     Some(RemovedLog {
         task_id: task.id.to_string(),

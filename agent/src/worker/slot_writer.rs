@@ -20,7 +20,7 @@ pub struct SlotWriter {
     pub service: String,
     /// Slot of the task; 0 for a global service.
     pub slot: u32,
-    /// Names of the volumes that it can write to. Empty in the records of older agents.
+    /// Names of the volumes that it can write to. Empty in old stored records.
     #[serde(default)]
     pub volumes: BTreeSet<String>,
     /// Paths of the node that it can write to, also through a volume.

@@ -1,5 +1,4 @@
-//! The audit log: who has done what, from where, and with which result. Clusters below feature level 5 have
-//! none.
+//! The audit log: who has done what, from where, and with which result.
 //!
 //! The audit entry of a change is attached to the change's command, so it needs no Raft entry of its own.
 //! Other audit entries (logins, refusals, interactions with containers) are committed as `RecordAudit`

@@ -26,8 +26,8 @@ pub struct Settings {
     pub start: StartMode,
     /// Configurable intervals and timeouts.
     pub timings: Timings,
-    /// Highest feature level that this controller reports. A lower one keeps the cluster compatible with
-    /// older versions.
+    /// Highest feature level that this controller reports. A lower one keeps the cluster compatible with the
+    /// previous release.
     pub max_feature_level: Level,
 }
 

@@ -48,10 +48,10 @@ use tonic::Status;
 use crate::{
     access::{Requester, refuse},
     core::propose::WriteError,
-    features::projects::{StagedProject, check_stack_files, list_inactive_services},
+    features::projects::{StagedProject, check_stack_files},
     leader::offload::run_preview,
 };
-use requests::{RequestedStack, SpecRequest};
+use requests::{RequestedStack, SpecRequest, list_inactive_services};
 use wharf_cluster::{
     access::{Action, check_build_permits, check_source_images},
     data_effects::add_node_effects,
@@ -81,7 +81,7 @@ pub async fn plan_stack(
     state: &State,
     mut request: PlanStackRequest,
 ) -> Result<PlanStackResponse, Status> {
-    let inactive_services = list_inactive_services(requester, state, request.spec.as_ref());
+    let inactive_services = list_inactive_services(request.spec.as_ref());
     // This rewrites the relative bind mounts in `request.spec`, so it precedes the conversion of that spec.
     let project = StagedProject::take(requester, state, request.spec.as_mut())?;
     // From here on, `state` is a copy in which the project's files are already stored.

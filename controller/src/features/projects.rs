@@ -8,7 +8,6 @@
 //! * `contents`: encrypts and decrypts the chunks and listings of a stack
 //! * `versions`: compares files with their previous version
 //! * `last_apply`: finds the files of the last apply that a request leaves out
-//! * `profiles`: finds the services of inactive profiles for older clients
 //! * `limits`: limits the files that nodes keep in memory
 //! * `directories`: turns writable relative paths into volumes
 //! * `node_paths`: finds the mounts that remain paths of a node; `source_contents`: finds the files for a
@@ -28,7 +27,6 @@ mod legacy_mounts;
 mod limits;
 mod mount_kinds;
 mod node_paths;
-mod profiles;
 mod source_contents;
 mod staging;
 mod uploaded_data;
@@ -38,7 +36,6 @@ mod versions;
 pub use contents::Contents;
 pub(crate) use last_apply::{LastApply, Origin};
 pub(crate) use limits::check_stack_files;
-pub(crate) use profiles::list_inactive_services;
 pub use staging::StagedProject;
 
 use std::{collections::BTreeMap, sync::Arc};

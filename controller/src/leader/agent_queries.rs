@@ -45,7 +45,7 @@ pub(crate) async fn ask_agents(
 }
 
 /// Returns the messages of an agent's answer. Returns `None` if the answer is missing, empty or too long, or
-/// if it is an error, which older agents send for a question that they do not know.
+/// if it is an error.
 async fn ask_agent(sessions: &Sessions, node: NodeId, question: &What) -> Option<Vec<Data>> {
     if !sessions.is_responding(node) {
         return None;

@@ -59,8 +59,7 @@ struct Failure {
 }
 
 impl PeerSearch {
-    /// Records the status request of a controller. A request without a valid address, as older versions send
-    /// it, is ignored.
+    /// Records the status request of a controller. A request without a valid address is ignored.
     pub(crate) fn record_call(&self, id: u64, address: String, at: Instant) {
         if is_address(&address) {
             let mut calls = self.calls.lock();

@@ -58,7 +58,7 @@ impl ReceivedStatus {
     }
 
     /// Returns the other controller's time at `now`, extrapolated from the report. Returns `None` if the
-    /// report is too old, or comes from an older version, which sends 0 for its clock.
+    /// report is too old, or has no clock.
     #[must_use]
     pub fn clock(&self, now: Instant) -> Option<Timestamp> {
         let passed = now.duration_since(self.received_at);
@@ -259,7 +259,11 @@ mod tests {
         assert_eq!(time(&[(2, 7)], &[1, 2, 3]), Some(Timestamp(2007)), "the age of a report is added");
         assert_eq!(time(&[(2, 7), (3, 8)], &[1, 2, 3]), Some(Timestamp(2008)));
         assert_eq!(time(&[(2, 7)], &[1, 2, 3, 4, 5]), None);
-        assert_eq!(time(&[(2, 0), (3, 0)], &[1, 2, 3]), Some(own_clock), "older versions report no clock");
+        assert_eq!(
+            time(&[(2, 0), (3, 0)], &[1, 2, 3]),
+            Some(own_clock),
+            "a report without a clock is ignored"
+        );
     }
 
     #[test]

@@ -367,14 +367,20 @@ async fn create_at_node(
     Ok((created.service.expect("a service"), created.task.expect("a task")))
 }
 
-/// Sends a request to the cluster's endpoint of Docker's API, as a container on the agent's node. Returns the
-/// response.
-async fn open_tunnel(cluster: &Cluster, agent: &Agent) -> (Sender<EngineData>, Streaming<EngineData>) {
+/// Sends a request to the cluster's endpoint of Docker's API, as the container of `task` on the agent's node.
+/// Returns the response.
+async fn open_tunnel(
+    cluster: &Cluster,
+    agent: &Agent,
+    task: &str,
+) -> (Sender<EngineData>, Streaming<EngineData>) {
     let (sender, requests) = tokio::sync::mpsc::channel(1);
     let request = b"GET /_ping HTTP/1.1\r\nHost: docker\r\n\r\n".to_vec();
     sender.send(EngineData { data: request.into() }).await.unwrap();
     let channel = connect(&cluster.address(0), &agent.cell).await.unwrap();
-    let responses = EngineApiClient::new(channel).tunnel(ReceiverStream::new(requests)).await.unwrap();
+    let mut call = tonic::Request::new(ReceiverStream::new(requests));
+    call.metadata_mut().insert("wharf-task", task.parse().unwrap());
+    let responses = EngineApiClient::new(channel).tunnel(call).await.unwrap();
     (sender, responses.into_inner())
 }
 
@@ -388,8 +394,6 @@ async fn a_removed_node_loses_its_connections() {
     let cluster = start(1).await;
     let agent = Agent::start(&cluster, "one").await;
     let mut admin = cluster.any_client().await;
-    let (_open, mut responses) = open_tunnel(&cluster, &agent).await;
-    assert_eq!(read_status_line(&mut responses).await, "HTTP/1.1 403 Forbidden");
     let mut with_endpoint = request("portainer");
     let bind = BindMount { source: "/run/wharf/cluster.sock".to_owned(), ..BindMount::default() };
     let mount = Mount {
@@ -398,8 +402,13 @@ async fn a_removed_node_loses_its_connections() {
         ..Mount::default()
     };
     with_endpoint.template.as_mut().unwrap().container.as_mut().unwrap().mounts = vec![mount];
-    create(&mut admin, with_endpoint).await.unwrap();
-    let (_open, mut responses) = open_tunnel(&cluster, &agent).await;
+    let (_, task) = create(&mut admin, with_endpoint).await.unwrap();
+    let (_, without_endpoint) = create(&mut admin, request("web")).await.unwrap();
+    for refused in ["", without_endpoint.id.as_str()] {
+        let (_open, mut responses) = open_tunnel(&cluster, &agent, refused).await;
+        assert_eq!(read_status_line(&mut responses).await, "HTTP/1.1 403 Forbidden");
+    }
+    let (_open, mut responses) = open_tunnel(&cluster, &agent, &task.id).await;
     assert_eq!(read_status_line(&mut responses).await, "HTTP/1.1 200 OK");
     let channel = connect(&cluster.address(0), &agent.cell).await.unwrap();
     let mut node = NodeApiClient::new(channel);
@@ -423,7 +432,7 @@ async fn a_removed_node_loses_its_connections() {
     assert_eq!(tokio::time::timeout(TIMEOUT, ended).await.unwrap(), Code::PermissionDenied);
     let refused = node.get(request_kind(Kind::Network)).await.unwrap_err();
     assert_eq!(refused.code(), Code::PermissionDenied);
-    let (_open, mut responses) = open_tunnel(&cluster, &agent).await;
+    let (_open, mut responses) = open_tunnel(&cluster, &agent, &task.id).await;
     assert_eq!(read_status_line(&mut responses).await, "HTTP/1.1 403 Forbidden");
 }
 

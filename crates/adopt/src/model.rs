@@ -58,8 +58,6 @@ pub struct Host {
     pub layers: BTreeMap<String, Layer>,
     /// Findings about the machine around Docker.
     pub surroundings: crate::surroundings::Surroundings,
-    /// True if the agent reports no such findings, and moves no files outside of volumes.
-    pub has_old_agent: bool,
     /// Sources of bind mounts that are directories.
     pub directories: BTreeSet<String>,
     /// Bytes of volumes that the node can take over and give back, if known.

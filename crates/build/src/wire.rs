@@ -52,7 +52,7 @@ pub struct BuildRequest {
     #[serde(default)]
     pub ssh: Vec<String>,
     /// Settings that apply to all commands.
-    // The name in the message differs, to stay compatible with older clients and nodes.
+    // Clients and agents of feature level 9 use this name in the message.
     #[serde(rename = "surroundings", default)]
     pub command_settings: CommandSettings,
     /// Named contexts, which replace stages and images.

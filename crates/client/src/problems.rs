@@ -3,15 +3,14 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use tonic::Code;
 use wharf_cluster::{
     access::Rights,
     ids::{Timestamp, to_millis},
     model::RUN_STACK,
 };
 use wharf_problems::{
-    describe_lost_leader, find_backup_problem, find_controller_problems, find_ended_server,
-    find_node_problem, find_service_problem, list_at_once, select_problems, select_suspects,
+    describe_lost_leader, find_backup_problem, find_ended_server, find_node_problem, find_service_problem,
+    list_at_once, select_problems, select_suspects,
 };
 use wharf_proto::v1::{
     Controller, Event, GetRequest, Kind, ListProblemsRequest, Node, Problem, Problems, Service, Task, Volume,
@@ -25,15 +24,6 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(8);
 /// Largest number of suspects: services that look unhealthy, and whose tasks are therefore read.
 const MAX_SUSPECTS: usize = 50;
 
-/// Reason why the leader has not provided the list of problems.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Fallback {
-    /// No leader has responded, so the objects are read from any controller, and may be stale.
-    NoLeader,
-    /// The controllers do not know the call.
-    OldControllers,
-}
-
 /// Returns the problems of one stack with their causes. If `stack` is empty, returns all problems that the
 /// caller may see.
 ///
@@ -44,42 +34,26 @@ pub async fn list_problems(client: &Client, stack: &str) -> Result<Problems> {
         let mut api = ProblemApiClient::new(transport).max_decoding_message_size(MAX_MESSAGE_BYTES);
         api.list_problems(ListProblemsRequest { stack: stack.to_owned(), past: false }).await
     });
-    let fallback = match tokio::time::timeout(LEADER_TIMEOUT, call).await {
-        Ok(Ok(problems)) => return Ok(problems),
-        Ok(Err(error)) => match error.status().map(tonic::Status::code) {
-            // Older controllers deny unknown calls to non-admin users. If the user really lacks permissions,
-            // the reads of the fallback are denied, too.
-            Some(Code::Unimplemented | Code::PermissionDenied) => Fallback::OldControllers,
-            _ if error.kind == ErrorKind::Unreachable => Fallback::NoLeader,
-            _ => return Err(error),
-        },
-        Err(_) => Fallback::NoLeader,
-    };
-    derive_problems(client, stack, fallback).await
+    match tokio::time::timeout(LEADER_TIMEOUT, call).await {
+        Ok(Ok(problems)) => Ok(problems),
+        Ok(Err(error)) if error.kind != ErrorKind::Unreachable => Err(error),
+        _ => derive_problems(client, stack).await,
+    }
 }
 
-/// Derives the list of problems from the cluster's objects, and notes why it is incomplete.
-async fn derive_problems(client: &Client, stack: &str, fallback: Fallback) -> Result<Problems> {
-    let stale = fallback == Fallback::NoLeader;
-    let request_for = |kind| GetRequest { stale, ..list_request(kind) };
+/// Derives the list of problems from the objects of any controller, which may be stale.
+async fn derive_problems(client: &Client, stack: &str) -> Result<Problems> {
+    let request_for = |kind| GetRequest { stale: true, ..list_request(kind) };
     let controllers: Vec<Controller> = client.list(&request_for(Kind::Controller)).await?;
     // `list_at_once` sorts the problems, and links each to its cause.
     let all_problems = list_at_once(&find_problems(client, request_for).await?);
     // The controllers return only objects that the caller may read. So this step uses the rights of an admin,
     // and only filters by stack.
     let mut problems = select_problems(&all_problems, &Rights::ADMIN, stack);
-    let incomplete = match fallback {
-        Fallback::OldControllers => {
-            problems.extend(select_problems(&find_controller_problems(&controllers), &Rights::ADMIN, stack));
-            "the controllers are too old to check routes, certificates and disks"
-        }
-        Fallback::NoLeader => {
-            if controllers.iter().all(|controller| controller.role != "leader") {
-                problems.insert(0, describe_lost_leader());
-            }
-            "no leader has answered, so this is what one controller last knew"
-        }
-    };
+    if controllers.iter().all(|controller| controller.role != "leader") {
+        problems.insert(0, describe_lost_leader());
+    }
+    let incomplete = "no leader has answered, so this is what one controller last knew";
     Ok(Problems { problems, incomplete: incomplete.to_owned(), ..Problems::default() })
 }
 

@@ -628,8 +628,7 @@ impl RolloutWatcher<'_> {
     }
 }
 
-/// Returns the releases of a stack with their differences, oldest first. Controllers below feature level 8
-/// store none.
+/// Returns the releases of a stack with their differences, oldest first.
 ///
 /// # Errors
 /// If the request fails.

@@ -77,11 +77,7 @@ impl Visitor {
     pub(crate) async fn list_routes(&self, stack: &str) -> Result<Vec<v1::Route>> {
         let mut api =
             ProxyApiClient::new(self.transport.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES);
-        match api.list_routes(v1::ListRoutesRequest { stack: stack.to_owned() }).await {
-            // During an upgrade, the leader may have a version without routes.
-            Err(status) if status.code() == Code::Unimplemented => Ok(Vec::new()),
-            result => Ok(result?.into_inner().routes),
-        }
+        Ok(api.list_routes(v1::ListRoutesRequest { stack: stack.to_owned() }).await?.into_inner().routes)
     }
 
     /// Returns the problems of a stack with their causes. If `stack` is empty, returns all problems that the

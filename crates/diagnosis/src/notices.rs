@@ -7,7 +7,7 @@ use wharf_cluster::{
     notices,
     state::State,
 };
-use wharf_problems::{advise, advise_constant};
+use wharf_problems::{NO_BACKUP_NOTICE, advise, advise_constant};
 use wharf_proto::v1::{Notice, Remedy};
 
 use crate::{
@@ -24,7 +24,12 @@ pub fn list_notices(state: &State, rights: &Rights, stack: &str) -> Vec<Notice> 
     let convert = |notice: notices::Notice| {
         let Some(id) = notice.id else {
             let remedies = advise_first_backups(state, rights, stack);
-            return Notice { kind: "no-backup".to_owned(), text: notice.text, remedies, ..Notice::default() };
+            return Notice {
+                kind: NO_BACKUP_NOTICE.to_owned(),
+                text: notice.text,
+                remedies,
+                ..Notice::default()
+            };
         };
         let word = id.to_string();
         let may_dismiss = rights.allows(Action::Deploy, &notice.stack);

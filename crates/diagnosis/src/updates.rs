@@ -257,7 +257,7 @@ pub(crate) fn append_sentence(problem: &mut Problem, sentence: &str) {
     };
 }
 
-/// Suggests to revert the last update of a service. Clusters below feature level 8 store no releases.
+/// Suggests to revert the last update of a service.
 fn suspect_rollout(problem: &mut Problem, state: &State, service: &Service, now: Timestamp) {
     let Some(update) = service
         .rollout

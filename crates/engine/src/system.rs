@@ -93,8 +93,8 @@ fn version() -> Reply {
         ],
         "Version": DOCKER_VERSION,
     });
-    // Older clients read the details at the top level. `Experimental` is left out, because it is a string in
-    // the details, but a Boolean at the top level.
+    // Docker's older clients read the details at the top level. `Experimental` is left out, because it is a
+    // string in the details, but a Boolean at the top level.
     if let (Some(answer), Some(details)) = (answer.as_object_mut(), details.as_object()) {
         answer.extend(
             details

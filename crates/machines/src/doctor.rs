@@ -182,7 +182,6 @@ impl Report {
     }
 
     async fn check_network(&mut self, client: &Client, members: &Members) -> Result<()> {
-        // Controllers of version 0.1 do not know the request, and have only admins.
         if request_rights(client, "").await.is_ok_and(|(_, rights)| !rights.is_admin()) {
             let skipped = Finding::warning("the network", "it was not tested, because that needs an admin");
             return self.add(vec![skipped], /* success */ None);

@@ -5,7 +5,7 @@ use crate::{
     client::{Client, into_controllers, into_nodes, list_request, request_id},
     facts::{AGENT, CONTROLLER, Facts},
     failure::{Failure, Result},
-    operations::{join_tokens, trust::is_trusted},
+    operations::join_tokens,
     output::{advise_wharf, time::now_millis},
     proof::ProvenNode,
 };
@@ -74,7 +74,7 @@ impl Members {
     }
 }
 
-/// Returns the settings and the ports of the proxies. Controllers of version 0.1 have none.
+/// Returns the settings and the ports of the proxies. Returns `None` if the request fails.
 pub(super) async fn fetch_proxy(client: &Client) -> Option<ProxyDescription> {
     client.call_proxy(async |mut api| api.get_proxy(GetProxyRequest {}).await).await.ok()
 }
@@ -101,7 +101,7 @@ pub(super) async fn fetch_node_token(client: &Client) -> Result<String> {
 pub(super) async fn fetch_token(client: &Client, role: &str, receiver: &ProvenNode) -> Result<String> {
     let nodes = Members::fetch(client).await?.nodes;
 
-    if !nodes.iter().any(|node| node.id == receiver.id() && is_trusted(node, &nodes)) {
+    if !nodes.iter().any(|node| node.id == receiver.id() && !node.untrusted) {
         return Err(Failure::failed(format!(
             "node {} is not trusted, so its machine gets no {role}; see: {}",
             receiver.id(),

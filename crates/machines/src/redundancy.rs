@@ -4,7 +4,7 @@ use crate::{
     client::Client,
     client_addresses::shares_machine,
     members::{Members, SSH_LABEL},
-    operations::{rights::request_rights, trust::is_trusted},
+    operations::rights::request_rights,
     output::advise,
 };
 use wharf_cluster::model::NodeState;
@@ -18,7 +18,7 @@ pub(super) const DEFAULT_CONTROLLERS: usize = 3;
 pub(super) fn list_candidates(members: &Members) -> Vec<(&Node, &str)> {
     let is_suitable = |node: &&Node| {
         node.state() == Some(NodeState::Ready)
-            && is_trusted(node, &members.nodes)
+            && !node.untrusted
             && node.description.as_ref().is_none_or(|found| found.translated_address.is_empty())
             && !members.controllers.iter().any(|controller| shares_machine(node, controller))
     };
@@ -39,7 +39,6 @@ pub(super) fn format_command(members: &Members, count: usize) -> String {
 /// a failed request gives none. Only admins get it, because others cannot add machines.
 pub async fn fetch_hint(client: &Client) -> Option<String> {
     let hint = describe_risk(&Members::fetch(client).await.ok()?)?;
-    // Controllers of version 0.1 do not know the request, and have only admins.
     let is_user = request_rights(client, "").await.is_ok_and(|(_, rights)| !rights.is_admin());
     (!is_user).then_some(hint)
 }
@@ -59,7 +58,6 @@ fn describe_risk(members: &Members) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use wharf_cluster::trust::TRUST_LABEL;
     use wharf_proto::v1::NodeDescription;
 
     #[test]
@@ -82,7 +80,7 @@ mod tests {
         expect(&members, "m1 or m2", "host3");
         members.controllers.pop();
         expect(&members, "m1", "host2 host3");
-        members.nodes[1].labels.insert(TRUST_LABEL.to_owned(), "false".to_owned());
+        members.nodes[1].untrusted = true;
         expect(&members, "m1", "host3 USER@HOST");
     }
 }

@@ -11,7 +11,6 @@ use crate::{
         needs::{Host, REGISTRY_PORT},
     },
     members::{Members, fetch_token},
-    operations::trust::is_trusted,
     output::advise_wharf,
     proof::{ProvenNode, prove_node},
 };
@@ -41,7 +40,7 @@ impl RegistryMachine {
                 advise_wharf(["machine", "add", &shell.name])
             )));
         };
-        if !is_trusted(node, &members.nodes) {
+        if node.untrusted {
             return Err(Failure::failed(format!(
                 "{}: its node is not trusted; to change that, run: {}",
                 shell.name,

@@ -1,5 +1,5 @@
-//! Kinds, severities and ids of problems. The API carries them as text, so that older clients can show newer
-//! kinds.
+//! Kinds, severities and ids of problems. The API carries them as text, so that a client can show kinds that
+//! it does not know.
 
 use std::time::Duration;
 
@@ -7,6 +7,8 @@ use wharf_proto::v1::Problem;
 
 /// Kind of the notice about paused tasks.
 pub const PAUSE_NOTICE: &str = "paused";
+/// Kind of the notice that names all data without a backup.
+pub const NO_BACKUP_NOTICE: &str = "no-backup";
 /// Kind of the notice about tasks that have not returned since a boot.
 pub const BOOT_NOTICE: &str = "starting-after-boot";
 

@@ -74,7 +74,10 @@ pub use directories::{
     find_split_problem,
 };
 pub use disks::{Disk, LargeContainer, find_disk_problem};
-pub use kind::{BOOT_NOTICE, Kind, PAUSE_NOTICE, ProblemId, Severity, Subject, TypedProblem, find_subject};
+pub use kind::{
+    BOOT_NOTICE, Kind, NO_BACKUP_NOTICE, PAUSE_NOTICE, ProblemId, Severity, Subject, TypedProblem,
+    find_subject,
+};
 pub use machines::{
     describe_loss_risk, describe_lost_leader, describe_proxy_failure, find_controller_problems,
     find_incomplete_adoption, find_node_problem, find_refused_copies, warn_about_volume_data,

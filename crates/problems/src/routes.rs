@@ -41,7 +41,7 @@ const RECOVERY_TIME: Duration = Duration::from_secs(60);
 pub struct Traffic<'a> {
     /// Numbers of requests and failures in the two windows.
     pub counts: &'a RouteRequests,
-    /// Times and cause of the latest failures. Older agents report none, so `last_failure` is then 0.
+    /// Times and cause of the latest failures. Without any, `last_failure` is 0.
     pub outcomes: &'a RouteOutcomes,
     /// Time at which the tasks or the version behind the route were last replaced, in milliseconds since the
     /// Unix epoch.

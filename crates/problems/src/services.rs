@@ -137,10 +137,8 @@ pub fn find_ended_server(service: &Service, tasks: &[Task], has_route: bool) -> 
 
 /// Sets the service and the stack of a problem.
 fn add_service(service: &Service, problem: Problem) -> Problem {
-    // `owner` is the stack whose roles apply. It differs from `stack` for some standalone containers, and
-    // older controllers leave it empty.
-    let stack = if service.owner.is_empty() { &service.stack } else { &service.owner };
-    Problem { stack: stack.clone(), service: service.name.clone(), ..problem }
+    // `owner` is the stack whose roles apply. It differs from `stack` for some standalone containers.
+    Problem { stack: service.owner.clone(), service: service.name.clone(), ..problem }
 }
 
 /// Names the limit, if the task that explains a problem has run out of memory.
@@ -459,6 +457,7 @@ mod tests {
         Service {
             name: "shop/web".to_owned(),
             stack: "shop".to_owned(),
+            owner: "shop".to_owned(),
             running,
             desired: 1,
             ..Service::default()

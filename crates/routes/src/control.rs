@@ -157,7 +157,8 @@ pub struct Counters {
     pub reloads: u64,
     /// Time of the last one, in seconds since 1970.
     pub reloaded: u64,
-    /// Requests that were meant for tasks, by the id of their service; `None` from an older proxy.
+    /// Requests that were meant for tasks, by the id of their service; `None` from a proxy that has outlived
+    /// upgrades, and does not count them.
     pub demand: Option<BTreeMap<u64, Demand>>,
     /// Requests by their routes.
     pub routes: Vec<RouteCounters>,
@@ -185,7 +186,8 @@ pub struct Answers {
     pub requests: u64,
     /// Number of responses with a status of 500 or more.
     pub errors: u64,
-    /// Number of the errors that were refused connections. Older proxies do not count them.
+    /// Number of the errors that were refused connections. A proxy that has outlived upgrades may not count
+    /// them.
     #[serde(default)]
     pub refused: u64,
     /// Number of requests whose answer began later than each of [`ANSWER_TIMES`].

@@ -122,7 +122,7 @@ pub struct UsersFile {
     pub name: String,
     /// Version of its content.
     pub version: String,
-    /// True if it has one password instead of users. An older agent finds no user in it, and admits nobody.
+    /// True if it has one password instead of users.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_password: bool,
 }

@@ -27,7 +27,7 @@ pub struct Table {
     /// Way to the tasks of each service that a pool names, by the service's id.
     pub services: BTreeMap<u64, Reach>,
     /// Template version of the task at each address of a [`Reach::Nodes`], in the same order, by the
-    /// service's id. Older agents could not parse it as a part of that variant.
+    /// service's id. Agents of feature level 9 expect it here.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub host_versions: BTreeMap<u64, Vec<u64>>,
     /// Addresses of a [`Reach::Nodes`] whose nodes also take the requests at their address in the network
@@ -51,7 +51,7 @@ pub struct Table {
     #[serde(skip_serializing_if = "Handshakes::is_empty")]
     pub handshakes: Handshakes,
     /// True if the node is drained or shuts down. The agent sets this field instead of sending a new kind of
-    /// request, which an older proxy could not parse.
+    /// request, which a proxy that has outlived upgrades could not parse.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_draining: bool,
 }

@@ -13,7 +13,7 @@ use wharf_cluster::{
     planted_bugs::{self, Bug},
 };
 
-/// Beginning of the names that have a time. Older agents have chosen random names.
+/// Beginning of the names that have a time. Old stored rounds have random names.
 const TIME_MARK: &str = "0000";
 /// Number of the hexadecimal digits of that time.
 const TIME_DIGITS: usize = 12;
@@ -44,7 +44,7 @@ pub fn is_writer_outdated(own: &[String], offered: &str) -> bool {
 }
 
 /// Returns whether a writer has an older disk than the round of the time `known`, which a standby has had.
-/// `own` are the rounds in its store, and their `ancestors`. The names of older agents cannot be compared.
+/// `own` are the rounds in its store, and their `ancestors`. Random names cannot be compared.
 #[must_use]
 pub fn lacks_round(own: &[String], ancestors: &[String], known: Timestamp) -> bool {
     own.iter().all(|round| find_round_time(round).is_some())

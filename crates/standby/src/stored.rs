@@ -1,4 +1,5 @@
-//! Form of a record on the disks of nodes: one flat object, which older agents also read after a downgrade.
+//! Form of a record on the disks of nodes: one flat object, which agents of feature level 9 also read after a
+//! downgrade.
 
 use crate::{
     Member,

@@ -29,7 +29,6 @@ use wharf_client::{
 };
 use wharf_cluster::model::{DeploymentState, SourceSpec};
 use wharf_proto::{
-    differences::Disclosure,
     kinds::FromObject,
     v1::{
         ApproveSourceRequest, Kind, ReadSourceResponse, SetSourceRequest, Source, SourceDeployment,
@@ -151,12 +150,7 @@ async fn call_source_api<T>(
 
 async fn read_details(client: &Client, name: &str, show_values: bool) -> Result<ReadSourceResponse> {
     let request = SourceRequest { name: name.to_owned(), show_values, ..SourceRequest::default() };
-    let mut details = call_source_api(client, async |mut api| api.read_source(request.clone()).await).await?;
-    // A controller of feature level 8 sends all values, and only as text.
-    if let Some(plan) = &mut details.plan {
-        plan.disclose(if show_values { Disclosure::All } else { Disclosure::Harmless });
-    }
-    Ok(details)
+    call_source_api(client, async |mut api| api.read_source(request.clone()).await).await
 }
 
 fn describe_commit(deployment: &SourceDeployment) -> String {

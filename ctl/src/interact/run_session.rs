@@ -47,8 +47,8 @@ pub(crate) async fn open_run_session(client: &Client, run: Run) -> Result<Sessio
                 client.deprioritize_current().await;
                 sleep(RETRY_DELAY).await;
             }
-            // A controller of an older version removes the run when it stops. The next one then only reports
-            // that the run is gone, so the lost connection is the more useful error.
+            // If the run was removed while this client had no connection, the loss of that connection is the
+            // more useful error.
             Err(status) if status.code() == Code::Aborted => {
                 return Err(lost.unwrap_or_else(|| status.into()));
             }

@@ -208,7 +208,7 @@ fn add_image_update(text: &mut String, update: &ImageUpdate) {
     let commands = update.steps.iter().map(|step| step.format_command(find_advice_context()));
     let commands = Vec::from_iter(commands).join(" && ");
     let next_step = match update.steps.first() {
-        // Released controllers send only the text.
+        // Advice without a command has only its text.
         None => update.remedy.clone(),
         Some(step) if step.text.is_empty() => commands,
         Some(step) => format!("{}: {commands}", step.text),

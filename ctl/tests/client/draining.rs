@@ -95,14 +95,6 @@ fn flags_skip_the_wait_for_successors() {
 }
 
 #[test]
-fn an_older_cluster_drains_at_once_with_a_warning() {
-    let cluster = start_cluster(Vec::new());
-    let outcome = cluster.run(&["node", "drain", "a1"]);
-    assert!(outcome.err.contains("warning: all tasks of a1 go at once"), "{outcome:?}");
-    assert_eq!(outcome.expect_success(), DRAINED);
-}
-
-#[test]
 fn the_drain_of_a_lost_node_ends_with_a_warning() {
     let cluster = start_cluster(vec![Ok(progress(0, 0))]);
     let mut lost = task("shop/web.1", "t1", "running", "");

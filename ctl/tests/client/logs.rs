@@ -7,6 +7,7 @@ use wharf_proto::v1::LogEntry;
 fn entry(task: &str, stream: &str, seconds: u64, line: &str) -> LogEntry {
     LogEntry {
         task: task.to_owned(),
+        task_id: task.to_owned(),
         node: "a1".to_owned(),
         stream: stream.to_owned(),
         at: seconds * 1_000_000_000,
@@ -59,8 +60,6 @@ fn a_broken_log_stream_continues_after_the_last_lines() {
     assert_eq!(printed, expected);
     let requests = cluster.script.log_requests.lock().unwrap();
     assert_eq!((requests[0].tail, requests[0].since), (Some(2), 0));
-    // Only older controllers use these fields when a stream continues. The next test checks `continuation`.
-    assert_eq!((requests[1].tail, requests[1].since), (None, 1000));
 }
 
 #[test]

@@ -1,9 +1,9 @@
-//! `wharf status` with fake controllers. Like older ones, they have no list of problems.
+//! `wharf status` with fake controllers.
 
 use crate::support::{Cluster, controller, node, service};
 
 #[test]
-fn the_client_finds_problems_itself_if_the_controllers_are_older() {
+fn problems_are_printed_with_quoted_commands() {
     let cluster = Cluster::start(1);
     cluster.script.set_objects(vec![
         node("a1", "ready"),
@@ -11,7 +11,7 @@ fn the_client_finds_problems_itself_if_the_controllers_are_older() {
         service("shop/web", 1, 1),
     ]);
     let printed = cluster.run(&["status"]).expect_success();
-    assert!(printed.starts_with("no problem is known; the controllers are too old"), "{printed}");
+    assert!(printed.starts_with("everything is all right"), "{printed}");
 
     cluster.script.set_objects(vec![node("a\u{1b}1", "down"), controller("c1", "leader")]);
     let outcome = cluster.run(&["status"]);
@@ -20,9 +20,8 @@ fn the_client_finds_problems_itself_if_the_controllers_are_older() {
     On its machine, check: systemctl status wharf-agent
     If the machine is gone: wharf node rm "$(printf 'a\0331')"
 
-1 problem needs attention; "#;
+1 problem needs attention"#;
     assert!(outcome.code == 1 && outcome.err.is_empty() && outcome.out.starts_with(expected), "{outcome:#?}");
     let list: serde_json::Value = serde_json::from_str(&cluster.run(&["status", "-o", "json"]).out).unwrap();
     assert_eq!(list["problems"][0]["kind"], "node-lost");
-    assert_ne!(list["incomplete"], "");
 }

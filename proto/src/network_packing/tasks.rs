@@ -92,7 +92,7 @@ impl TaskRow {
 }
 
 impl TaskChanges<'_> {
-    /// Adds the changes to the plain lists of an update, which agents of all versions read.
+    /// Adds the changes to the plain lists of an update.
     pub fn add_plain(&self, update: &mut NetworkNews) {
         for row in &self.reachable {
             row.add_to(update);

@@ -138,7 +138,7 @@ fn a_plan_without_changes_says_so() {
 }
 
 #[test]
-fn passwords_are_hidden_also_in_the_texts_of_a_released_controller() {
+fn passwords_are_hidden_also_in_the_texts_of_an_old_stored_plan() {
     let texts =
         ["environment.A: made-up-1 -> made-up-2", "command: made-up added", "image: another build of a:1"];
     let typed = Difference::between("environment.B", Some("made-up".to_owned()), None);

@@ -146,10 +146,6 @@ pub(crate) struct ServeArgs {
     #[arg(long, conflicts_with = "anonymous_pull")]
     pub(crate) allow_everyone: bool,
 
-    /// Has no effect: pushes always need an identity.
-    #[arg(long, hide = true)]
-    pub(crate) require_client_cert: bool,
-
     /// Also serve the images of this registry, and keep copies; can be repeated. In a cluster,
     /// `wharf registry set HOST:PORT --cache` enables this for all registries.
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
@@ -312,7 +308,6 @@ mod tests {
         Args::command().debug_assert();
         let parse = |line: &str| Args::try_parse_from(line.split(' ')).map(|_| ()).map_err(|e| e.to_string());
         assert!(parse("wharf-registry --join a:1,b:2 --token T --advertise x,y").is_ok());
-        assert!(parse("wharf-registry --join a:1 --require-client-cert").is_ok());
         assert!(parse("wharf-registry --join a:1 --tls-cert a --tls-key b").is_ok());
         assert!(parse("wharf-registry gc --dry-run --log debug").is_ok());
         assert!(parse("wharf-registry --tls-cert a").unwrap_err().contains("--tls-key"));

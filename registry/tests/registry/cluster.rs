@@ -367,7 +367,7 @@ async fn joins_once_and_keeps_its_identity() {
     let token = controller.token.to_string();
     let address = controller.address.to_string();
     let names = "127.0.0.1,reg.example.org:5000";
-    let args = ["--join", &address, "--token", &token, "--advertise", names, "--require-client-cert"];
+    let args = ["--join", &address, "--token", &token, "--advertise", names];
     let registry = start_process(dir.path(), &args).await;
     let anonymous = cluster_client(&controller.authority, None);
     let url = format!("https://{}", registry.addr);

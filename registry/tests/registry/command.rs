@@ -20,8 +20,6 @@ fn plain_http_requires_loopback_or_the_flag() {
     }
     let dir = TempDir::new().unwrap();
     assert!(Process::start(dir.path(), &["--plain-http"]).terminate());
-    // Scripts that use this option still work.
-    assert!(Process::start(dir.path(), &["--require-client-cert"]).terminate());
 }
 
 #[test]

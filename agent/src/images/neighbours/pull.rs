@@ -142,8 +142,7 @@ impl PullNeighbours {
     async fn complain(&self, digest: Digest) {
         let Some(source) = self.sources.lock().remove(&digest) else { return };
         let complaint = BlobRequest { is_complaint: true, ..BlobRequest::default() };
-        // The pull continues whatever the answer is. An older agent does not know complaints, and sends the
-        // blob again, so only the first message is awaited.
+        // The pull continues whatever the answer is.
         let _ = self.request_blob(&source, &complaint, MinThroughput::COMPLETE_BLOB).next().await;
     }
 

@@ -114,7 +114,7 @@ mod tests {
             }
             assert!(step < 1000, "the journal is never used");
         }
-        // An older version replaces only the whole view.
+        // A journal does not apply to a whole view that was replaced.
         let empty = ClusterView::default();
         fs::write(directory.path().join(WHOLE_VIEW), serde_json::to_vec(&empty).unwrap()).unwrap();
         assert_eq!(file.load(), empty);

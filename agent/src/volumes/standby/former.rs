@@ -9,8 +9,8 @@
 //! The data of a volume goes when its link is gone: a user has removed the snapshot or the volume, or the
 //! volume's present data descends from the round. The store stays as long as it has such data.
 //!
-//! Older agents delete `kept`, but leave snapshots alone. So a copy that stays for a while is *saved*: a
-//! plain copy takes the place of its link, and the file `SNAPSHOT/kept-as` has its key.
+//! A copy that stays for a while is *saved*, so that it no longer depends on the store: a plain copy takes
+//! the place of its link, and the file `SNAPSHOT/kept-as` has its key.
 
 use std::convert::Infallible;
 use std::fs::{self, DirBuilder};
@@ -207,11 +207,7 @@ impl Standbys {
                 }
                 if let Err(error) = self.save_former_copy(unit, key, former).await {
                     let error = format_error(&error);
-                    tracing::warn!(
-                        snapshot = former.snapshot,
-                        error,
-                        "a former copy stays where an older agent would delete it"
-                    );
+                    tracing::warn!(snapshot = former.snapshot, error, "a former copy stays in the store");
                     sleep(RETRY_DELAY).await;
                 }
             }
@@ -316,7 +312,7 @@ mod tests {
         former.volumes = tend(&former, &BTreeMap::new());
         standbys.save_former_copy(&unit, "key", &former).await.unwrap();
 
-        // An older agent does this before each round.
+        // The saved copy does not need the store.
         fs::remove_dir_all(kept).unwrap();
         assert_eq!(tend(&former, &BTreeMap::new()), 1);
         let file = volumes.join("data/snapshots/standby-7-abcdef/_data/file");

@@ -54,9 +54,9 @@ async fn limit_time<T>(work: impl Future<Output = io::Result<T>>) -> Result<T, L
 pub(super) struct Offer {
     /// Snapshot that the standby has; empty if it has none.
     pub(super) snapshot: String,
-    /// True if it has got the snapshot in the present epoch. Older agents do not tell.
+    /// True if it has got the snapshot in the present epoch.
     pub(super) is_of_epoch: bool,
-    /// Highest version of `btrfs send` that it reads; 0 from older agents.
+    /// Highest version of `btrfs send` that it reads.
     pub(super) stream_version: u32,
 }
 

@@ -286,8 +286,7 @@ impl Worker {
     fn choose_default_log_driver(&self, task: &TaskAssignment) -> LogDriver {
         self.components.node_config.log_driver.unwrap_or_else(|| {
             // Tools read the JSON file that Docker names in `LogPath`, so standalone containers get this
-            // format. A container that already has a log in Wharf's own format, from an older agent, keeps
-            // it.
+            // format. A container that has outlived upgrades with a log in Wharf's own format keeps it.
             let needs_json = task.lifecycle().is_some() && !has_local_files(&self.log_dir(task.id));
             if needs_json { LogDriver::JsonFile } else { LogDriver::default() }
         })

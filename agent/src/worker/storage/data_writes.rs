@@ -106,7 +106,7 @@ impl Examination {
             Some(baseline) => self.compare(baseline),
             // Other machines write there too, and each examination would cost requests.
             None if read_mounts("self").is_ok_and(|mounts| is_on_network(&self.source, &mounts)) => None,
-            // An older agent has started the task, so nobody knows where the files come from.
+            // The task has outlived an upgrade without a record, so nobody knows where the files come from.
             None if self.moment != Moment::Start && self.source.is_dir() && has_files(&self.source) => None,
             None => self.read_files(),
         };

@@ -27,7 +27,7 @@ const MARK_FILE: &str = "image-volume.json";
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Mark {
-    /// Path in the container. Empty if an older agent has created the directory, and the image is gone.
+    /// Path in the container. Empty if the directory is older than marks, and the image is gone.
     pub(super) path: String,
     /// Usual name of the volume that the directory can become.
     pub(super) name: String,

@@ -11,8 +11,7 @@
 //! | a later task got the volume | `rescue_superseded_data` | its own data becomes a volume beside that one |
 //! | before its removal | `rescue_image_directories` | kept or spared data that is left becomes a volume |
 //!
-//! The directories of a task that an older agent has started get their marks later, and then take the same
-//! way.
+//! The directories of a task that is older than marks get theirs later, and then take the same way.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -44,8 +43,8 @@ use crate::worker::{PreparedContainer, Worker};
 /// first write is reported, the successor starts without that data, so the pause is short if that is cheap.
 const MAX_EXAMINATION_PAUSE: Duration = Duration::from_secs(5);
 
-/// Returns whether a task's data may belong to its slot. Older controllers do not tell, so it may, unless the
-/// task is a single container, which has no restart policy.
+/// Returns whether a task's data may belong to its slot. An old stored assignment does not tell, so it may,
+/// unless the task is a single container, which has no restart policy.
 fn may_follow_slot(task: &TaskAssignment) -> bool {
     let follows_slot = task.image_volumes.as_ref().map_or(task.restart.is_some(), |plan| plan.follows_slot);
     follows_slot && task.lifecycle().is_none()
@@ -274,7 +273,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Marks the directories of a task that an older agent has prepared. Blocks.
+    /// Marks the directories of a task that is older than marks. Blocks.
     fn mark_older_directories(
         &self,
         task: &TaskAssignment,
@@ -428,7 +427,7 @@ impl Runner {
             .await?
     }
 
-    /// Marks the directories of the task if an older agent has prepared it.
+    /// Marks the directories of the task if it is older than marks.
     async fn adopt_image_directories(&mut self, task: &Arc<TaskAssignment>) -> Result<()> {
         let Ok(spec) = &task.container else { return Ok(()) };
         let volumes = self.worker.volumes_dir();
@@ -499,7 +498,7 @@ impl Runner {
         if status.image_volumes != self.image_volumes {
             self.set_status(status);
         } else if self.image_volumes.as_ref().is_some_and(|report| !report.written.is_empty()) {
-            // The controllers could not create the volume so far, for example below feature level 8.
+            // The controllers could not create the volume so far.
             self.worker.components.reports.set(self.id, status);
             return MAX_EXAMINATION_PAUSE;
         }

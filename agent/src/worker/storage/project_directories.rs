@@ -388,8 +388,8 @@ impl Worker {
         let volumes_dir = &self.components.node_config.volumes_dir;
         let mut live = assigned.to_vec();
         live.retain(|task| self.status(task.id).is_none_or(|status| !status.state.is_final()));
-        // No copy is removed while a task may run whose mounts are unknown: it is no longer assigned, or an
-        // older agent has stored its assignment without the mounts that it did not understand.
+        // No copy is removed while a task may run whose mounts are unknown: it is no longer assigned, or its
+        // stored assignment has mounts that this version cannot read.
         let knows_all_tasks = live.iter().all(|task| task.container.is_ok())
             && self.tasks.lock().values().all(|entry| entry.assignment.borrow().task.is_some());
         let specs = live.iter().flat_map(|task| &task.container);

@@ -88,8 +88,8 @@ fn find_unconfined_actor(state: &State, caller: &Caller, now: Timestamp) -> Resu
             let (name, account) = state.account(&identity.id).ok_or_else(|| {
                 Status::unauthenticated("your account was removed or reset; ask an admin for new access")
             })?;
-            // Only the controller that a client connects to sees its certificate. Controllers that know only
-            // feature level 7 issue certificates without a mark, which last at most 12 hours.
+            // Only the controller that a client connects to sees its certificate. Only the certificates of
+            // tokens have a mark.
             if let Some(leaf) = caller.peer().and_then(Peer::leaf).filter(|leaf| leaf.identity == *identity)
                 && !leaf.names.is_empty()
                 && find_token_mark(account).is_none_or(|mark| !leaf.names.contains(&mark))

@@ -50,7 +50,7 @@ pub struct Caller {
 struct Forwarded {
     /// Identity in the caller's certificate; `None` if it has no certificate.
     identity: Option<Identity>,
-    /// `None` for a delegated call, and if an older controller has forwarded the request.
+    /// `None` for a delegated call.
     address: Option<SocketAddr>,
     container: Option<TaskId>,
     browser_session: Option<String>,

@@ -69,7 +69,7 @@ impl View for v1::Volume {
 }
 
 /// Returns the stack in whose list a volume is. One that the stack no longer declares, and that another stack
-/// has written last, is in none: clients of feature level 8 delete the whole list in `wharf down --volumes`.
+/// has written last, is in none: its data now belongs to that stack.
 fn find_listing_stack<'a>(state: &State, volume: &'a model::Volume) -> Option<&'a str> {
     let stack = volume.stack.as_deref()?;
     let writer = volume.data.find_last_writer().filter(|writer| !writer.is_run());

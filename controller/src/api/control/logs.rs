@@ -223,8 +223,7 @@ impl Reader {
 ///
 /// A client whose stream broke sends a `continuation`: its original `tail` and `since`, and the time of the
 /// last line that it has received of each task. The result then selects the lines from that time on. The
-/// outer `tail` and `since` of such a request are ignored: they are for older controllers, which do not know
-/// `continuation`.
+/// outer `tail` and `since` of such a request are ignored.
 fn select_lines(request: &LogsRequest, task: TaskId) -> LogsRequest {
     let mut request = request.clone();
     if let Some(continuation) = request.continuation.take() {

@@ -82,9 +82,8 @@ impl Endpoint {
         Caller::from_peer(Peer::local(self.admin.clone()))
     }
 
-    /// Returns the identity with which a container's calls are forwarded. Its role matters if the leader has
-    /// an older version that knows neither containers nor users. That leader gives an admin all rights and
-    /// refuses a user, so a container with limited rights must appear as a user.
+    /// Returns the identity with which a container's calls are forwarded. Only a container with all rights
+    /// appears as an admin.
     pub(super) fn choose_container_identity(&self, rights: &Rights) -> Identity {
         Identity { role: if rights.is_admin() { Role::Admin } else { Role::User }, ..self.admin.clone() }
     }

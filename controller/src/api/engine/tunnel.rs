@@ -40,20 +40,13 @@ impl EngineApi for EngineService {
     ) -> Result<Response<Self::TunnelStream>, Status> {
         let agent = Caller::from_extensions(&request)?;
         let node = agent.identity().and_then(|identity| identity.id.parse::<NodeId>().ok());
-        let named_task =
-            request.metadata().get(TASK_HEADER).map(|value| value.to_str().unwrap_or_default().to_owned());
+        let task =
+            request.metadata().get(TASK_HEADER).and_then(|id| id.to_str().ok()?.parse::<TaskId>().ok());
         let state = self.core.read_latest().await?.state;
         let endpoint = self.endpoint.clone();
-        let caller_or_refusal = match find_container(&state, node, named_task.as_deref()) {
-            Ok((task, rights)) if named_task.is_some() => Ok(Caller::from_container(
-                endpoint.choose_container_identity(&rights),
-                task,
-                agent.remote_address(),
-            )),
-            // An older agent names no task. `find_container` accepts that only if all candidates are admins.
-            Ok(_) => Ok(endpoint.local_admin()),
-            Err(message) => Err(message),
-        };
+        let caller_or_refusal = find_container(&state, node, task).map(|(task, rights)| {
+            Caller::from_container(endpoint.choose_container_identity(&rights), task, agent.remote_address())
+        });
         let (server, responses) = open_tunnel(request.into_inner());
         tokio::spawn(async move {
             match caller_or_refusal {
@@ -63,49 +56,38 @@ impl EngineApi for EngineService {
                 Err(message) => refuse_connection(server, StatusCode::FORBIDDEN, message).await,
             }
         });
-        let responses = responses.take_until(wait_for_departure(self.core.clone(), node, named_task));
+        let responses = responses.take_until(wait_for_departure(self.core.clone(), node, task));
         Ok(Response::new(Box::pin(responses)))
     }
 }
 
 /// Waits until the container is no longer on the node, because it was moved or the node was removed from the
 /// cluster.
-async fn wait_for_departure(core: Arc<Core>, node: Option<NodeId>, named_task: Option<String>) {
+async fn wait_for_departure(core: Arc<Core>, node: Option<NodeId>, task: Option<TaskId>) {
     // The first check is delayed, so that a refused client still receives the reason. Its connection then
     // ends by itself.
     let mut checks = tokio::time::interval_at(Instant::now() + CHECK_INTERVAL, CHECK_INTERVAL);
     loop {
         checks.tick().await;
-        if find_container(&core.published.state(), node, named_task.as_deref()).is_err() {
+        if find_container(&core.published.state(), node, task).is_err() {
             return;
         }
     }
 }
 
-/// Returns the container of a connection and its rights, or the reason for a refusal. `named_task` is the id
-/// that the agent has sent.
+/// Returns the container that the agent of `node` has named and its rights, or the reason for a refusal.
 fn find_container(
     state: &State,
     node: Option<NodeId>,
-    named_task: Option<&str>,
+    task: Option<TaskId>,
 ) -> Result<(TaskId, Rights), &'static str> {
     // A node's load lists its tasks that have not ended.
     let tasks = node.and_then(|node| state.find_load(node)).into_iter().flat_map(|load| load.tasks.iter());
-    let candidates = tasks.filter(|id| named_task.is_none_or(|named_task| named_task.parse() == Ok(**id)));
-    let mut containers_with_socket = candidates.filter_map(|id| {
-        let task = state.task(*id)?;
-        Some((*id, find_socket_rights(state, &state.template_of(task)?.container)?))
-    });
-    let (task, rights) = containers_with_socket
-        .next()
-        .ok_or("no container on this node has mounted the socket of the cluster's endpoint")?;
-    // Older agents do not name the container. Any container with the socket may then be the caller, so all of
-    // them must have the rights of an admin.
-    if named_task.is_none() {
-        let are_all_admins = rights.is_admin() && containers_with_socket.all(|(_, rights)| rights.is_admin());
-        if !are_all_admins {
-            return Err("the agent of this node is too old for containers with limited rights: upgrade it");
-        }
-    }
-    Ok((task, rights))
+    tasks
+        .filter(|id| task == Some(**id))
+        .find_map(|id| {
+            let template = state.template_of(state.task(*id)?)?;
+            Some((*id, find_socket_rights(state, &template.container)?))
+        })
+        .ok_or("no container on this node has mounted the socket of the cluster's endpoint")
 }

@@ -118,7 +118,7 @@ impl Collector {
     }
 }
 
-/// Returns the id of a node with its counters, or `None` if the request fails, as it does with older agents.
+/// Returns the id of a node with its counters, or `None` if the request fails.
 async fn ask_agent(sessions: &Sessions, node: NodeId) -> Option<(String, NodeUsage)> {
     let mut stream =
         sessions.open_stream(node, open_stream::What::Usage(GetMetricsRequest::default())).await.ok()?;

@@ -62,8 +62,8 @@ pub struct Recent {
 }
 
 impl Recent {
-    /// Returns the routes with failed requests. Older agents report counters but no outcomes, so routes that
-    /// have only counted errors are included too.
+    /// Returns the routes with failed requests. Routes that have only counted errors, and no outcomes, are
+    /// included too.
     pub(crate) fn list_failing_routes(
         &self,
     ) -> impl Iterator<Item = (&RouteName, RouteRequests, RouteOutcomes)> {

@@ -46,7 +46,7 @@ enum VariantsReply {
     Variants(Variants),
     /// The registry has no such image for the cluster.
     Refused(String),
-    /// No platform is known, or an agent of feature level 6 has answered.
+    /// No platform is known.
     Unsupported,
 }
 
@@ -166,8 +166,6 @@ impl Check<'_> {
                 reply.variants.into_iter().map(|(platform, variant)| (platform, variant.into())).collect()
             }
             Reply::Error(reason) => return Ok(VariantsReply::Refused(reason)),
-            // An older agent ignores the platforms, and only resolves the name.
-            Reply::Resolved(_) => return Ok(VariantsReply::Unsupported),
             _ => bail!(UNEXPECTED),
         };
         let mut cached = self.cache.variants.lock();

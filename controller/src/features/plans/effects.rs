@@ -1,5 +1,5 @@
 //! Puts the effects of a change on data at the beginning of its plan, and refuses a loss that the files do
-//! not show. The controller refuses, so that the clients of earlier versions are guarded too.
+//! not show. The controller refuses, so that all clients are guarded.
 
 use std::collections::BTreeSet;
 use wharf_cluster::preview::deleted_namesakes::describe_deleted_namesakes;

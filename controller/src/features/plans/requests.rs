@@ -11,7 +11,7 @@ use super::unmentioned::{find_omission, keep_inactive_services};
 use crate::{
     access::{Requester, refuse},
     features::{
-        projects::{StagedProject, check_stack_files, list_inactive_services},
+        projects::{StagedProject, check_stack_files},
         volume_jobs::Delivery,
     },
 };
@@ -44,7 +44,7 @@ pub fn prepare_application(
     request: v1::ApplyStackRequest,
 ) -> Result<StackApplication, Status> {
     let v1::ApplyStackRequest { mut spec, changes, expected_version, .. } = request;
-    let inactive_services = list_inactive_services(requester, state, spec.as_ref());
+    let inactive_services = list_inactive_services(spec.as_ref());
     let project = StagedProject::take(requester, state, spec.as_mut())?;
     project.check_uploads()?;
     let RequestedStack { spec, .. } = SpecRequest { spec, changes, expected_version, inactive_services }
@@ -96,6 +96,12 @@ impl StackApplication {
     pub fn check_files(&self, requester: &Requester<'_>, state: &State) -> Result<(), Status> {
         check_stack_files(requester, state, &self.spec)
     }
+}
+
+/// Returns the services that a requested spec lacks only because their profiles are not active.
+pub(super) fn list_inactive_services(spec: Option<&v1::StackSpec>) -> Vec<String> {
+    let project = spec.and_then(|spec| spec.project.as_ref());
+    project.map(|project| project.inactive_services.clone()).unwrap_or_default()
 }
 
 /// Part of a request that describes the stack. It has either a `spec` or `changes`.
@@ -214,7 +220,7 @@ fn complete_changes(
     for (service, mut changed) in changes.services {
         let known = services.get_mut(&service);
         let known = known.ok_or_else(|| missing_error("service", format!("{name}/{service}")))?;
-        // Old clients drop this hint of the spec that they have read.
+        // A client may drop this hint of the spec that it has read.
         if changed.template.container.image == known.template.container.image {
             changed.rollback_hints.is_pinned = known.rollback_hints.is_pinned;
         }

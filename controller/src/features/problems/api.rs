@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use tokio::time::timeout;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Request, Response, Status};
 
 use super::PublishedProblems;
 use crate::{
@@ -13,7 +13,7 @@ use crate::{
 };
 use wharf_cluster::access::{Action, Rights, hide_foreign_names};
 use wharf_diagnosis::list_notices;
-use wharf_problems::select_problems;
+use wharf_problems::{NO_BACKUP_NOTICE, select_problems};
 use wharf_proto::v1::{
     ListProblemsRequest, Problems,
     metrics_api_client::MetricsApiClient,
@@ -57,8 +57,8 @@ impl ProblemApi for ProblemService {
             problem.reason = hide_foreign_names(&state, call.rights(), &problem.reason);
         }
         let notices = list_notices(&state, call.rights(), &stack);
-        // Older clients and scripts read this notice from a field of its own.
-        let summary = notices.iter().find(|notice| notice.kind == "no-backup");
+        // Clients of feature level 9 read this notice from a field of its own.
+        let summary = notices.iter().find(|notice| notice.kind == NO_BACKUP_NOTICE);
         let without_backup = summary.map(|notice| notice.text.clone()).unwrap_or_default();
         Ok(Response::new(Problems { problems, without_backup, notices, ..all }))
     }
@@ -75,10 +75,6 @@ pub(crate) async fn collect_problems(core: &Core, request: ListProblemsRequest) 
         MetricsApiClient::new(core.peers.channel(leader)?).max_decoding_message_size(MAX_LIST_BYTES);
     match timeout(LEADER_TIMEOUT, client.collect_problems(request)).await {
         Ok(Ok(response)) => Ok(response.into_inner()),
-        // The oldest controllers refuse calls that they do not know.
-        Ok(Err(status)) if matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) => {
-            Err(Status::unimplemented("the leader is too old to keep a list of problems"))
-        }
         _ => Err(describe_election()),
     }
 }

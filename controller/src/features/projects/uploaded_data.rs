@@ -55,7 +55,7 @@ impl Staging<'_> {
     }
 
     /// Returns the digests for the new version of the project. A source keeps its digest if the request has
-    /// none, as those of the console and of older clients.
+    /// none, as those of the console.
     pub(super) fn collect_digests(&mut self) -> Result<BTreeMap<String, String>, Status> {
         let mut stored = self.read_stored_digests()?;
         let mut digests = BTreeMap::new();

@@ -410,7 +410,7 @@ impl Attempt<'_> {
         let Some(approved) = &self.deployment.plan else { return Ok(false) };
         let approved = self.core.vault.decrypt_plan(&self.core.published.state(), self.name, approved);
         let mut approved = approved.map_err(wharf_client::Error::from)?;
-        // A leader of feature level 8 has stored only the texts of the differences.
+        // A plan that was stored at feature level 8 has only the texts of the differences.
         approved.disclose(Disclosure::All);
         Ok(approved.objects == plan.objects
             && list_approved_changes(&approved) == list_approved_changes(plan))

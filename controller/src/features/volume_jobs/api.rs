@@ -257,7 +257,7 @@ async fn authorize_job(
 }
 
 /// Returns whether a job includes the volumes within its directories. A restore does so only on request,
-/// because older clients tell their users that these volumes keep their data.
+/// because it replaces their data.
 fn includes_inner(request: &VolumeJobRequest) -> bool {
     match request.what {
         Some(What::CreateSnapshot(_) | What::CreateBackup(_)) => true,
@@ -460,8 +460,7 @@ fn find_volumes(
         // On the volume's own node, the files are the data that the request asks to replace.
         found.keeps_files = found.is_elsewhere
             && matches!(request.what, Some(What::RestoreBackup(_)))
-            && !request.replaces_files
-            && !request.includes_inner;
+            && !request.replaces_files;
         if let Some(source) = source {
             found.policy =
                 state.volume(source).and_then(|source| source.spec.backup.clone()).or(found.policy);
@@ -545,7 +544,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_restore_of_an_older_client_replaces_only_the_named_volumes() {
+    fn a_restore_replaces_inner_volumes_only_on_request() {
         let what = Some(What::RestoreSnapshot("before".to_owned()));
         let request = VolumeJobRequest { what, ..VolumeJobRequest::default() };
         assert!(!includes_inner(&request));

@@ -252,7 +252,6 @@ async fn upload_one(job: &Job, open: &mut OpenVolume<'_>, at: Timestamp) -> Resu
         by_hand: job.rights.is_some(),
         // The result of each backup is in the log, so the next backup has a higher index.
         number: job.core.published.view().index,
-        ..UploadBackup::default()
     };
     open.agent.run(Step::Upload(request)).await
 }

@@ -52,8 +52,8 @@ fn has_reported_conflicts(state: &State, node: NodeId, volume: &str) -> bool {
 
 /// Fails if a node would ignore a file of the deliveries, because a container has written it.
 ///
-/// A node that is away, hangs, or has an older agent must not keep a user from repairing the stack. It
-/// reports its conflicts as problems after the merge.
+/// A node that is away or hangs must not keep a user from repairing the stack. It reports its conflicts as
+/// problems after the merge.
 pub(crate) async fn check_deliveries(
     sessions: &Sessions,
     state: &State,

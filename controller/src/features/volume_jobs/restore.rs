@@ -462,8 +462,8 @@ fn plan_downloads(
 /// Removes the backups that are dated after a later backup of their cluster. They are from before its time
 /// was set back, and only seem to be the newest. `cluster` is the present name of this cluster.
 ///
-/// The numbers of backups tell their order. Those of older agents have none, and are compared with the last
-/// good backup that the state has recorded.
+/// The numbers of backups tell their order. Old backups in a repository have none, and are compared with the
+/// last good backup that the state has recorded.
 fn drop_misdated(backups: &mut Vec<SavedCopy>, last_good: Option<&str>, cluster: &str, now: u64) {
     let all = backups.clone();
     let last = all.iter().find(|backup| Some(backup.id.as_str()) == last_good);

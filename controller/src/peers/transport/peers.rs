@@ -309,8 +309,7 @@ impl Peers {
     pub async fn request_status(&self, id: u64) -> Result<Greeting, Status> {
         let channel = self.channel(id)?;
         let status = self.greet(channel).await?;
-        // Older versions do not report their id, which is then 0.
-        if status.id != 0 && status.id != id {
+        if status.id != id {
             return Err(Status::unavailable(format!("controller {} answers there", ControllerId(status.id))));
         }
         Ok(status)

@@ -93,12 +93,6 @@ pub(crate) fn report_gaps(survey: &Survey, groups: &mut [Group]) {
         let is_here = |stack: &&mut Stack| host.containers.iter().any(|container| contains(stack, container));
         let Some(stack) = stacks.find(is_here) else { continue };
         let node = &host.node;
-        if host.has_old_agent {
-            stack.warnings.push(format!(
-                "the agent of {node} is too old to look for units and cron jobs, and to bring along the files \
-                 that containers have outside of their volumes: upgrade it first"
-            ));
-        }
         if let Some(error) = &host.surroundings.unit_error {
             stack.warnings.push(format!("look for units on {node} that start containers yourself: {error}"));
         }

@@ -1,6 +1,5 @@
 //! Guesses whether a service will write to a mount. The guess only decides whether the mount's directory is
-//! bound to a node before the first write. Clusters below feature level 7 cannot observe writes, so there the
-//! guess decides whether the mount holds files of the project or data of a node.
+//! bound to a node before the first write.
 
 use std::path::Path;
 use wharf_proto::{

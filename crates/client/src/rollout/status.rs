@@ -247,10 +247,7 @@ fn unplaced_reason(service: &Service) -> Option<&String> {
 /// the nodes or the service. For a global service for which a node may become suitable, `waiting` has the
 /// reason instead.
 fn explain_no_matching_node(service: &Service) -> Option<String> {
-    // Controllers of version 0.1.0 do not send `unplaceable`. With them, a global service without any tasks
-    // shows that no node matches.
-    let is_global_without_tasks = is_global(service) && service.desired == 0 && service.running == 0;
-    if !service.unplaceable && !is_global_without_tasks {
+    if !service.unplaceable {
         return None;
     }
     let reason = unplaced_reason(service)?;

@@ -2,6 +2,7 @@
 
 use maud::{Markup, html};
 use wharf_cluster::{access::Rights, model::NoticeKind};
+use wharf_problems::NO_BACKUP_NOTICE;
 use wharf_proto::v1::{Notice, Remedy};
 use wharf_units::text::clean_output;
 
@@ -10,15 +11,13 @@ use crate::route::link;
 
 /// Largest number of notices in each of the two lists.
 const MAX_NOTICES: usize = 40;
-/// Kind of the notice that names all data without a backup.
-const NO_BACKUP: &str = "no-backup";
-/// Endings of that notice for a terminal. A page has a button in their place.
+/// Endings of the notice about missing backups for a terminal. A page has a button in their place.
 const TERMINAL_HINTS: [&str; 2] = [" (see wharf backup --help)", " (see wharf volume backup --help)"];
 
 /// Renders the notices. Those about data without a safe backup are open. The others are folded, because they
 /// may be intended.
 pub(crate) fn render_notices(notices: &[Notice], rights: &Rights) -> Markup {
-    let open_kinds = [NO_BACKUP, NoticeKind::SameDisk.name()];
+    let open_kinds = [NO_BACKUP_NOTICE, NoticeKind::SameDisk.name()];
     let (unsaved, others): (Vec<&Notice>, Vec<&Notice>) =
         notices.iter().partition(|notice| open_kinds.contains(&notice.kind.as_str()));
     html! {
@@ -44,7 +43,8 @@ fn render_list(notices: &[&Notice], rights: &Rights) -> Markup {
                 p { (describe(notice)) }
                 div .actions {
                     @for remedy in &notice.remedies { (render_remedy(notice, remedy)) }
-                    @if notice.kind == NO_BACKUP && notice.remedies.is_empty() && rights.is_admin() {
+                    @if notice.kind == NO_BACKUP_NOTICE
+                        && notice.remedies.is_empty() && rights.is_admin() {
                         a .button href="repository" { "Set up backups" }
                     }
                     @if notice.dismissal.is_some() {
@@ -75,7 +75,7 @@ fn render_remedy(notice: &Notice, remedy: &Remedy) -> Markup {
         ["wharf", "backup", "--volumes", choice @ ("nightly" | "off")] => {
             buttons::render_volume_backups(choice == "nightly")
         }
-        ["wharf", "backup", ..] if notice.kind == NO_BACKUP => {
+        ["wharf", "backup", ..] if notice.kind == NO_BACKUP_NOTICE => {
             html! { a .button href="repository" { "Set up backups" } }
         }
         ["wharf", "volume", "backup", name] => buttons::render_backup(name),

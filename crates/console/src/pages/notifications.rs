@@ -51,9 +51,7 @@ pub(super) async fn load(visitor: &Visitor, filter: &str) -> Result<View> {
     let mut api =
         ProblemApiClient::new(visitor.transport.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES);
     let request = ListProblemsRequest { stack: String::new(), past: true };
-    let mut past = api.list_problems(request).await?.into_inner().problems;
-    // A leader of an older version ignores `past` and answers with the present problems, so drop those.
-    past.retain(|problem| problem.ended > 0);
+    let past = api.list_problems(request).await?.into_inner().problems;
     let content = html! {
         (render_list_heading(
             "Notifications",

@@ -128,7 +128,7 @@ fn render_figures(services: &[Service], nodes: &[Node], used: &BTreeMap<String, 
     let ready = || nodes.iter().filter(|node| node.state() == Some(NodeState::Ready));
     let usable = || ready().filter(|node| node.availability() != Some(Availability::Drained));
     // Measurements and reservations are not mixed. If any node reports its use, only such nodes are added up.
-    // Otherwise, as with old agents, the reservations are shown.
+    // Otherwise, the reservations are shown.
     let is_measured = usable().any(|node| used.contains_key(&node.id));
     let mut cpus = Share::default();
     let mut memory = Share::default();

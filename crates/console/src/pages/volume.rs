@@ -258,8 +258,7 @@ pub(super) fn render_next_backup(volume: &Volume) -> Markup {
 pub(super) async fn read_jobs(visitor: &Visitor) -> Result<VolumeJobProgress> {
     let request =
         VolumeJobRequest { what: Some(What::ListJobs(NoArguments {})), ..VolumeJobRequest::default() };
-    // An error is ignored, because a leader of an older version has no such list. The page's other requests
-    // show whether the cluster answers.
+    // An error is ignored, because the page's other requests show whether the cluster answers.
     let Ok(answer) = visitor.api().run_volume_job(request).await else {
         return Ok(VolumeJobProgress::default());
     };

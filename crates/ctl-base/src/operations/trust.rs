@@ -1,15 +1,8 @@
-//! Tells which nodes are trusted, and what a removal or a label changes about that.
+//! Tells what a removal or a label changes about the trust in nodes.
 
 use crate::output::advise_wharf;
-use wharf_cluster::trust::{self, TRUST_LABEL, is_labelled_trusted};
+use wharf_cluster::trust::{TRUST_LABEL, is_labelled_trusted};
 use wharf_proto::v1::Node;
-
-/// Returns whether one of `nodes` is trusted. Controllers below feature level 9 do not say so, but there the
-/// labels decide alone.
-pub fn is_trusted(node: &Node, nodes: &[Node]) -> bool {
-    let needs_label = nodes.iter().any(|node| is_labelled_trusted(&node.labels));
-    !node.untrusted && trust::is_trusted(&node.labels, needs_label)
-}
 
 /// Returns whether only the node `name` is labelled as trusted, and another node has no label.
 fn is_last_trusted(nodes: &[Node], name: &str) -> bool {
@@ -60,12 +53,5 @@ mod tests {
         for values in [[None, None], [Some("true"), Some("true")], [Some("true"), Some("false")]] {
             assert!(!is_last_trusted(&create_nodes(values), "a1"), "{values:?}");
         }
-    }
-
-    #[test]
-    fn a_node_that_the_controller_distrusts_is_untrusted_without_any_label() {
-        let mut nodes = create_nodes([None, None]);
-        nodes[1].untrusted = true;
-        assert_eq!(nodes.each_ref().map(|node| is_trusted(node, &nodes)), [true, false]);
     }
 }

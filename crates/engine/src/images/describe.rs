@@ -120,7 +120,7 @@ impl TimeLimits {
 
 /// Describes an image for a list.
 pub(crate) fn summarize(image: &ImageDetails, users: &[ImageUser<'_>], version: ApiVersion) -> Value {
-    // Older clients recognize images without a name by these texts.
+    // Docker's older clients recognize images without a name by these texts.
     let names = |names: &[String], placeholder: &str| match names {
         [] if version < ApiVersion(43) => vec![placeholder.to_owned()],
         names => names.to_vec(),

@@ -144,7 +144,7 @@ pub(super) fn apply_changes(
     }
     change_priority(template, before, after)?;
     warnings.extend(schedule::apply_labels(spec, before, after)?);
-    // The controller cannot tell this from an older client that drops the rules, so it keeps them.
+    // The controller cannot tell this from a client that drops the rules, so it keeps them.
     if had_allow_label && !has_allow_label(spec) {
         let label = model::ALLOW_LABEL;
         warnings.push(format!("the limit of {label} still applies: set {label}=everybody to open the ports"));
@@ -396,7 +396,7 @@ fn with_node_id(constraint: Constraint) -> Constraint {
     }
 }
 
-/// Returns the networks of a service, which older clients write into another field.
+/// Returns the networks of a service, which Docker's older clients write into another field.
 fn requested_networks(spec: &ServiceSpec) -> &[NetworkAttachment] {
     if spec.task_template.networks.is_empty() { &spec.networks } else { &spec.task_template.networks }
 }

@@ -20,7 +20,7 @@ const fn added_in(version: u16, path: &'static str, key: &'static str) -> NewerS
     NewerSetting { since: ApiVersion(version), path, key }
 }
 
-/// Settings of a task that older clients do not know.
+/// Settings of a task that Docker's older clients do not know.
 const TASK_SETTINGS: [NewerSetting; 10] = [
     added_in(40, "/ContainerSpec", "Sysctls"),
     added_in(40, "/Placement", "MaxReplicas"),
@@ -33,7 +33,7 @@ const TASK_SETTINGS: [NewerSetting; 10] = [
     added_in(44, "/ContainerSpec/Healthcheck", "StartInterval"),
     added_in(46, "/ContainerSpec", "OomScoreAdj"),
 ];
-/// Settings of a mount that older clients do not know.
+/// Settings of a mount that Docker's older clients do not know.
 const MOUNT_SETTINGS: [NewerSetting; 6] = [
     added_in(40, "/BindOptions", "NonRecursive"),
     added_in(42, "/BindOptions", "CreateMountpoint"),

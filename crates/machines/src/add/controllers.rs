@@ -16,7 +16,6 @@ use crate::{
     failure::{Failure, Result},
     firewall::{self, Gaps, needs::Host},
     members::{Members, fetch_token},
-    operations::trust::is_trusted,
     options::AddMachines,
     output::{advise_wharf, print_line, print_sentence},
     prompts::confirm,
@@ -178,7 +177,7 @@ fn find_obstacle(name: &str, facts: &Facts, members: &Members) -> Option<String>
         return Some(format!("{name}: it is not a node of this cluster"));
     };
 
-    if let Some(node) = members.find_node(facts).filter(|node| !is_trusted(node, &members.nodes)) {
+    if let Some(node) = members.find_node(facts).filter(|node| node.untrusted) {
         return Some(format!(
             "{name}: its node is not trusted; to change that, run: {}",
             advise_wharf(["node", "label", &node.name, &format!("{TRUST_LABEL}=true")])
@@ -252,15 +251,13 @@ mod tests {
 
     #[test]
     fn only_a_trusted_node_gets_a_controller() {
-        for (labelled, value, is_refused) in
-            [(0, "true", false), (0, "false", true), (1, "true", true), (1, "false", false)]
-        {
+        for (untrusted, is_refused) in [(0, true), (1, false)] {
             let mut members = Members::example(2);
             members.nodes[0].description = Some(NodeDescription::default());
-            members.nodes[labelled].labels.insert(TRUST_LABEL.to_owned(), value.to_owned());
+            members.nodes[untrusted].untrusted = true;
             let obstacle =
                 find_obstacle("m", &Facts::example("", &[(AGENT, "n1")]), &members).unwrap_or_default();
-            assert_eq!(obstacle.contains("not trusted"), is_refused, "{labelled} {value}: {obstacle}");
+            assert_eq!(obstacle.contains("not trusted"), is_refused, "{untrusted}: {obstacle}");
         }
     }
 }

@@ -14,7 +14,13 @@ use wharf_proto::{
 use wharf_units::CommandLine;
 
 fn create_service() -> Service {
-    Service { name: "shop/web".to_owned(), stack: "shop".to_owned(), desired: 1, ..Service::default() }
+    Service {
+        name: "shop/web".to_owned(),
+        stack: "shop".to_owned(),
+        owner: "shop".to_owned(),
+        desired: 1,
+        ..Service::default()
+    }
 }
 
 /// Returns a task that has reached its state `age` ago, `lifetime` after its start.

@@ -50,8 +50,8 @@ fn start_with_stdio(container: &Path, bundle: &Path, stdio: &[OwnedFd; 3]) -> Re
 /// Kills the processes that the command has left in its container, if the agent has stopped the command. If
 /// the command has ended by itself, they keep running, as after `docker exec`.
 pub(super) fn kill_rest_if_stopped(pid: i32) {
-    // The agent creates `STOPPING` before it sends the stop signal. Older agents write only `STOP`, after the
-    // signal. Both files are in the bundle, which is the shim's current directory.
+    // The agent creates `STOPPING` before it sends the stop signal. `STOP` comes after the signal, and counts
+    // if that has failed. Both files are in the bundle, which is the shim's current directory.
     if Path::new(STOPPING).exists() || Path::new(STOP).exists() {
         // The command led a process group. This fails if no process is left in it.
         let _ = killpg(Pid::from_raw(pid), Signal::SIGKILL);

@@ -16,8 +16,8 @@ use wharf_units::text::escape_value;
 
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// Runs a step that only reads on the nodes of `parts`. A node that cannot take it, as with an older agent,
-/// causes only a warning about the `subject`.
+/// Runs a step that only reads on the nodes of `parts`. A node that cannot take it causes only a warning
+/// about the `subject`.
 async fn ask(
     client: &Client,
     parts: &[Part],

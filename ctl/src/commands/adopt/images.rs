@@ -184,7 +184,7 @@ async fn take(client: &Client, source: &Source, image: AdoptedImage) -> Result<(
 
 /// Gives a node the layers of Docker's copy of an image, so that its pull downloads only the manifest.
 async fn reuse_layers(client: &Client, source: &Source) -> Result<()> {
-    // An older agent keeps the image under this name.
+    // The request needs a name, although the node keeps only the layers.
     let name = format_adopted_name(&source.name, &source.image);
     let image = AdoptedImage { id: source.image.id.clone(), name, push: false, is_for_pull: true };
     match take(client, source, image).await {

@@ -5,9 +5,8 @@
 use super::records::{Adoption, Stage};
 use crate::{
     cli::Adopt,
-    client::{Client, list_request},
+    client::Client,
     failure::{Failure, Result},
-    operations::trust::is_trusted,
     output::{advise_wharf, print_sentence},
     prompts::confirm,
     steps::adoptions,
@@ -16,10 +15,8 @@ use std::{
     collections::BTreeSet,
     io::{IsTerminal, stdin},
 };
-use wharf_cluster::{access::list_service_privileges, level::Level, model};
-use wharf_proto::v1::{
-    AdoptionRecords, Controller, Kind, Node, ServiceSpec, StackSpec, adoption_request::Step,
-};
+use wharf_cluster::{access::list_service_privileges, model};
+use wharf_proto::v1::{AdoptionRecords, Node, ServiceSpec, StackSpec, adoption_request::Step};
 
 /// Asks about each of the `adoptions` that the cluster does not store, and then stores it. Afterwards, the
 /// command may act on all of them. `nodes` are all nodes of the cluster.
@@ -38,19 +35,16 @@ pub(super) async fn take_over(
     if open.is_empty() {
         return Ok(());
     }
-    let controllers: Vec<Controller> = client.list(&list_request(Kind::Controller)).await?;
-    let can_store =
-        controllers.iter().any(|controller| controller.cluster_level >= Level::ADOPTIONS.0.into());
     for adoption in open {
         let untrusted = nodes.iter().find(|node| {
-            !is_trusted(node, nodes)
+            node.untrusted
                 && adoption.parts.iter().any(|part| part.node == node.name && !part.record.is_replicated)
         });
         let yes = args.yes && untrusted.is_none();
         let can_ask = yes || stdin().is_terminal();
         // The command would apply and remove nothing, so a script need not fail.
         let is_at_rest = !ends_adoptions && adoption.stage() == Stage::Adopted;
-        if is_at_rest && !(can_store && (can_ask || args.plan)) {
+        if is_at_rest && !can_ask && !args.plan {
             continue;
         }
         describe(adoption).iter().try_for_each(|line| print_sentence(line))?;
@@ -65,9 +59,7 @@ pub(super) async fn take_over(
             )));
         }
         confirm("Is this your adoption?", yes).await?;
-        if can_store {
-            store(client, adoption).await?;
-        }
+        store(client, adoption).await?;
     }
     Ok(())
 }

@@ -21,7 +21,7 @@ use std::{
 };
 use wharf_adopt::{Choices, ExternalNetwork, Files, Group, Plan, Survey, VolumeCopy};
 use wharf_client::apply::Stack;
-use wharf_cluster::{keywords::Keyword, level::Level, model::format_slot_volume_name};
+use wharf_cluster::{keywords::Keyword, model::format_slot_volume_name};
 use wharf_compose::{LoadInput, MountFrom, MountKind, Project};
 use wharf_proto::remarks::NoteKind;
 use wharf_proto::v1::{
@@ -71,8 +71,6 @@ struct Trial<'a> {
     networks: &'a BTreeSet<String>,
     /// Names of the cluster's stacks, and of those that move.
     stack_names: BTreeSet<String>,
-    /// True if the cluster has [`Level::IMAGE_VOLUME_HEIRS`].
-    has_image_volume_heirs: bool,
 }
 
 /// Plans the adoption. The images whose ids are `withheld` are taken from Docker.
@@ -97,12 +95,7 @@ pub(super) async fn create(
         finder.is_trusted = untrusted::find_constraint(survey).is_none();
         let moving = plan.groups.iter().flat_map(|group| &group.stacks).map(|stack| stack.name.clone());
         let stack_names = present.into_iter().map(|stack| stack.name).chain(moving).collect();
-        let controllers: Vec<v1::Controller> = client.list(&list_request(Kind::Controller)).await?;
-        let has_image_volume_heirs = controllers
-            .iter()
-            .any(|controller| controller.cluster_level >= Level::IMAGE_VOLUME_HEIRS.0.into());
-        let trial =
-            Trial { client, survey, finder, networks: &networks, stack_names, has_image_volume_heirs };
+        let trial = Trial { client, survey, finder, networks: &networks, stack_names };
         for group in &mut plan.groups {
             match trial.try_group(group).await {
                 Ok(tried) => stacks.extend(tried),
@@ -305,7 +298,7 @@ impl Trial<'_> {
         let prefix = format!("{}_", stack.name);
         let is_ambiguous = self.stack_names.iter().any(|other| other.starts_with(&prefix));
         match stack.volumes.iter().find(|copy| copy.is_anonymous() && !is_mounted(copy)) {
-            Some(copy) if is_ambiguous || !self.has_image_volume_heirs => Err(Failure::failed(format!(
+            Some(copy) if is_ambiguous => Err(Failure::failed(format!(
                 "without a mount, its service would not get the volume {}",
                 copy.name
             ))),

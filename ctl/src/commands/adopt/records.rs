@@ -5,7 +5,6 @@
 use crate::{
     client::Client,
     failure::{Failure, Result, UNREACHABLE},
-    operations::trust::is_trusted,
     output::advise_wharf,
     steps::adoptions::{list_in_time, list_on_node},
 };
@@ -131,8 +130,8 @@ impl Adoption {
     }
 }
 
-/// Returns all adoptions, and the names of the nodes that have answered. A node that cannot take part, such
-/// as one with an older agent, only causes a warning, unless it is `needed` or no other answers.
+/// Returns all adoptions, and the names of the nodes that have answered. A node that cannot take part only
+/// causes a warning, unless it is `needed` or no other answers.
 pub(super) async fn list(
     client: &Client,
     nodes: &[Node],
@@ -140,7 +139,7 @@ pub(super) async fn list(
 ) -> Result<(Vec<Adoption>, BTreeSet<String>)> {
     let (ready, others): (Vec<&Node>, Vec<&Node>) =
         nodes.iter().partition(|node| node.state() == Some(NodeState::Ready));
-    let is_heard = |node: &Node| is_trusted(node, nodes) || needed == Some(node.name.as_str());
+    let is_heard = |node: &Node| !node.untrusted || needed == Some(node.name.as_str());
     let heard = BTreeSet::from_iter(nodes.iter().filter(|node| is_heard(node)).map(|node| node.name.clone()));
     // An untrusted node must not hold up the adoptions of the others.
     let mut calls = Vec::new();

@@ -4,7 +4,6 @@ use super::records::{Adoption, Stage};
 use crate::{
     client::Client,
     failure::{Failure, Result},
-    operations::trust::is_trusted,
     steps::{adoptions, routes::fetch_proxy},
 };
 use futures::future::try_join_all;
@@ -31,7 +30,7 @@ pub(super) async fn read(
     adoptions: &[Adoption],
     silence: Option<&str>,
 ) -> Result<Survey> {
-    let hosts = try_join_all(nodes.iter().map(|node| read_host(client, node, all_nodes, adoptions))).await?;
+    let hosts = try_join_all(nodes.iter().map(|node| read_host(client, node, adoptions))).await?;
     let hosts = Vec::from_iter(hosts.into_iter().flatten());
     if hosts.is_empty() {
         return Err(Failure::failed(
@@ -76,14 +75,9 @@ pub(super) async fn list_jobs(client: &Client, node: &str) -> Result<Vec<Job>> {
 }
 
 /// Returns `None` for a node without Docker.
-async fn read_host(
-    client: &Client,
-    node: &Node,
-    all_nodes: &[Node],
-    adoptions: &[Adoption],
-) -> Result<Option<Host>> {
-    let untrusted_id = (!is_trusted(node, all_nodes)).then(|| node.id.clone());
-    let mut host = Host { node: node.name.clone(), has_old_agent: true, untrusted_id, ..Host::default() };
+async fn read_host(client: &Client, node: &Node, adoptions: &[Adoption]) -> Result<Option<Host>> {
+    let untrusted_id = node.untrusted.then(|| node.id.clone());
+    let mut host = Host { node: node.name.clone(), untrusted_id, ..Host::default() };
     if let Some(description) = &node.description {
         let boot_id = std::fs::read_to_string(BOOT_ID_PATH);
         // A node on this machine chooses the files that the client reads.
@@ -157,10 +151,7 @@ fn add_object(host: &mut Host, object: DockerObject) -> serde_json::Result<()> {
             host.volume_usage.insert(volume.name.clone(), Usage { bytes, last_write });
             host.volumes.push(volume);
         }
-        "surroundings" => {
-            host.surroundings = serde_json::from_str(&json)?;
-            host.has_old_agent = false;
-        }
+        "surroundings" => host.surroundings = serde_json::from_str(&json)?,
         "image" => host.images.push(api::parse(&json)?),
         "network" => host.networks.push(api::parse(&json)?),
         "service" => host.services.push(api::parse(&json)?),

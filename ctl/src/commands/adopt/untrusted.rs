@@ -6,7 +6,6 @@
 use crate::{
     client::{Client, list_request},
     failure::{Failure, Result},
-    operations::trust::is_trusted,
     output::advise_wharf,
 };
 use serde_json::{Value, json};
@@ -24,7 +23,7 @@ pub(super) fn select_surveyed<'a>(
 ) -> Vec<&'a Node> {
     let mut surveyed = Vec::new();
     for node in nodes.iter().filter(|node| answering.contains(&node.name)) {
-        if named.map_or_else(|| is_trusted(node, nodes), |name| name == node.name) {
+        if named.map_or(!node.untrusted, |name| name == node.name) {
             surveyed.push(node);
         } else if named.is_none() {
             eprintln!(

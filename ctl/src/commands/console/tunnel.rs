@@ -5,7 +5,7 @@ use http::{Request, Response, StatusCode};
 use hyper::{body::Incoming, client::conn::http1, upgrade};
 use hyper_util::rt::TokioIo;
 use tokio::io::{DuplexStream, copy_bidirectional};
-use tonic::{Code, Status, body::Body};
+use tonic::{Status, body::Body};
 use wharf_proto::v1::console_api_client::ConsoleApiClient;
 
 use crate::{
@@ -31,14 +31,8 @@ pub(super) async fn open(client: &Client) -> Result<DuplexStream> {
                 tonic::metadata::MetadataValue::from_static("true"),
             );
         }
-        let response =
-            ConsoleApiClient::new(channel).tunnel(request).await.map_err(|status| match status.code() {
-                Code::Unimplemented => {
-                    Status::failed_precondition("this controller has no console; upgrade the controllers")
-                }
-                _ => status,
-            })?;
-        Ok(response.map(|responses| tunnel.connect(responses)))
+        let response = ConsoleApiClient::new(channel).tunnel(request).await?;
+        Ok::<_, Status>(response.map(|responses| tunnel.connect(responses)))
     };
     client.call_service(call).await
 }

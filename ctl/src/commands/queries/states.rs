@@ -53,11 +53,8 @@ pub(super) fn judge<'a>(
     let (_, state) = match object.object.as_ref()? {
         object::Object::Service(service) => judge_service(service, problems),
         object::Object::Stack(stack) => {
-            let own = services.into_iter().filter(|service| {
-                // `owner` also covers containers that name their stack in a label. Older controllers do not
-                // send it.
-                service.owner == stack.name || (service.owner.is_empty() && service.stack == stack.name)
-            });
+            // `owner` also covers containers that name their stack in a label.
+            let own = services.into_iter().filter(|service| service.owner == stack.name);
             judge_stack(&stack.name, own, problems)
         }
         _ => return None,

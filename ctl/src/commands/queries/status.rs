@@ -16,7 +16,9 @@ use crate::{
 use std::time::Duration;
 use wharf_client::{ErrorKind, problems::list_problems};
 use wharf_machines::redundancy::fetch_hint;
-use wharf_problems::{BOOT_NOTICE, PAUSE_NOTICE, Severity, TypedProblem, split_consequences};
+use wharf_problems::{
+    BOOT_NOTICE, NO_BACKUP_NOTICE, PAUSE_NOTICE, Severity, TypedProblem, split_consequences,
+};
 use wharf_proto::v1::{GetRequest, Kind, Problem, Problems};
 use wharf_units::text::clean_output_line;
 
@@ -119,11 +121,11 @@ fn print_text(list: &Problems, is_wide: bool) -> Result<()> {
 fn format_notices(list: &Problems, is_wide: bool) -> String {
     let style = Style::detect();
     let mut lines = Vec::new();
-    // An older controller sends only this notice.
-    if !list.without_backup.is_empty() {
-        lines.push(style.wrap("", 2, &[(Ink::Plain, &list.without_backup)]));
+    let (without_backup, notices): (Vec<_>, Vec<_>) =
+        list.notices.iter().partition(|notice| notice.kind == NO_BACKUP_NOTICE);
+    for notice in without_backup {
+        lines.push(style.wrap("", 2, &[(Ink::Plain, &notice.text)]));
     }
-    let notices = Vec::from_iter(list.notices.iter().filter(|notice| notice.kind != "no-backup"));
     let shown = if is_wide { notices.len() } else { notices.len().min(MAX_NOTICES) };
     for notice in &notices[..shown] {
         lines.push(style.wrap("notice: ", 2, &[(Ink::Plain, &clean_output_line(&notice.text))]));
@@ -225,7 +227,7 @@ fn summarize(list: &Problems, start: &str) -> String {
         0 if list.incomplete.is_empty() && has_notice(BOOT_NOTICE) => {
             (Ink::Yellow, "no problem is known yet, but tasks still start after a boot".to_owned())
         }
-        0 if list.incomplete.is_empty() && !list.without_backup.is_empty() => {
+        0 if list.incomplete.is_empty() && has_notice(NO_BACKUP_NOTICE) => {
             (Ink::Yellow, "everything is all right for now, but backups are missing".to_owned())
         }
         0 if list.incomplete.is_empty() => (Ink::Green, "everything is all right".to_owned()),

@@ -15,12 +15,9 @@ use std::{
     collections::BTreeMap,
     io::{Write, stderr, stdout},
 };
-use tonic::{Code, Response};
 use wharf_client::Transport;
 use wharf_proto::history::describe_missing_nodes;
-use wharf_proto::v1::{
-    LogEntry, LogsRequest, RemovedLogs, RemovedLogsRequest, history_api_client::HistoryApiClient,
-};
+use wharf_proto::v1::{LogEntry, LogsRequest, RemovedLogsRequest, history_api_client::HistoryApiClient};
 use wharf_units::text::clean_output_line;
 
 /// Maximum number of services and tasks whose logs are printed together. Each one needs a stream.
@@ -140,13 +137,7 @@ async fn add_removed_services(
         };
         let list = |transport: Transport| async move {
             let mut api = HistoryApiClient::new(transport);
-            match api.list_removed_logs(RemovedLogsRequest { name: name.to_owned() }).await {
-                // Older versions keep no such logs.
-                Err(status) if status.code() == Code::Unimplemented => {
-                    Ok(Response::new(RemovedLogs::default()))
-                }
-                result => result,
-            }
+            api.list_removed_logs(RemovedLogsRequest { name: name.to_owned() }).await
         };
         let removed = client.call_service(list).await?;
         let mut left_out = 0;

@@ -45,11 +45,6 @@ pub(crate) async fn evacuate(
     let withdrawal = Withdrawal::expect(client, node).await;
     let WriteResponse { stranded, is_paced, .. } =
         set_availability(client, node, "drained", !at_once).await?;
-    if !at_once && !is_paced {
-        eprintln!(
-            "warning: all tasks of {node} go at once; to move them one by one, upgrade all controllers"
-        );
-    }
     if prints_impact {
         stranded.iter().try_for_each(|service| print_line(&describe_impact(service)))?;
     }

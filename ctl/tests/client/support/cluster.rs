@@ -1,7 +1,7 @@
 //! Fake controllers that answer by a common [`Script`], and a configuration directory with a context for
 //! them.
 
-use super::{Script, service::FakeControl};
+use super::{Script, problems::FakeProblems, service::FakeControl};
 use std::{
     net::{Ipv4Addr, SocketAddr},
     sync::Arc,
@@ -18,6 +18,7 @@ use wharf_proto::v1::{
     JoinRequest, JoinResponse, RenewRequest, RenewResponse, VaultKey,
     control_api_server::ControlApiServer,
     identity_api_server::{IdentityApi, IdentityApiServer},
+    problem_api_server::ProblemApiServer,
 };
 
 /// Lifetime of certificates.
@@ -96,6 +97,7 @@ impl Controller {
         let address = listener.local_addr().unwrap();
         runtime.spawn(async move {
             let server = grpc_server()
+                .add_service(ProblemApiServer::new(FakeProblems(script.clone())))
                 .add_service(ControlApiServer::new(FakeControl(script)))
                 .add_service(IdentityApiServer::new(FakeIdentity(authority)));
             server.serve_with_incoming(tls_incoming(listener, config)).await.unwrap();

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod objects;
+mod problems;
 mod run;
 mod service;
 

@@ -60,6 +60,7 @@ pub(crate) fn service(name: &str, running: u32, desired: u32) -> Object {
     let service = Service {
         id: format!("id-{name}"),
         stack: stack.to_owned(),
+        owner: stack.to_owned(),
         name: name.to_owned(),
         mode: "replicated".to_owned(),
         template: 1,

@@ -13,7 +13,7 @@ use crate::storage::{Storage, StorageError, layout};
 impl Storage {
     /// Removes from the map `content`, which has the candidates for deletion, the content of each manifest of
     /// `repo` that is not in `ignored`. Deletes nothing in the store.
-    pub(super) async fn exclude_legacy_manifests(
+    pub(super) async fn exclude_first_layout_manifests(
         &self,
         repo: &RepoName,
         content: &mut Sizes,

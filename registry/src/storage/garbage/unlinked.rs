@@ -83,7 +83,7 @@ impl Storage {
                     content.remove(&target);
                 }
             }
-            self.exclude_legacy_manifests(&repo, content, ignored).await?;
+            self.exclude_first_layout_manifests(&repo, content, ignored).await?;
         }
         Ok(())
     }

@@ -44,9 +44,6 @@ pub async fn plan(
     let Stack { mut spec, intent, warnings, .. } =
         load_stack(directory, options).map_err(|error| Error::new(ErrorKind::Invalid, error.to_string()))?;
     output.extend(warnings.iter().map(|warning| format!("{warning}\n")));
-    if let Some(project) = spec.project.as_mut().filter(|_| options.hide_profiles) {
-        project.inactive_services.clear();
-    }
     let problems = client.pin_stack(&mut spec).await?;
     if !problems.is_empty() {
         return Err(Error::new(ErrorKind::Invalid, ApplyError::MissingImages(problems).to_string()));

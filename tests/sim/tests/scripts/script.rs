@@ -174,9 +174,6 @@ pub struct Deployment {
     pub show_values: bool,
     #[arg(long)]
     pub accept_loss: bool,
-    /// Names no services of inactive profiles in the request, like a client of feature level 8.
-    #[arg(long)]
-    pub hide_profiles: bool,
     /// Leaves the plan out of the output.
     #[arg(long)]
     pub quiet: bool,

@@ -131,8 +131,8 @@ fn omit_empty(name: &str) -> impl Iterator<Item = &str> {
     std::iter::once(name).filter(|name| !name.is_empty())
 }
 
-/// Returns the image names that a build announces to push. Older clients announce nothing, and push at most
-/// the built image's name.
+/// Returns the image names that a build announces to push. A request without that list is checked as a push
+/// of the built image.
 fn list_pushes(build: &Build) -> &[String] {
     build.pushes.as_ref().map_or(std::slice::from_ref(&build.name), |pushes| &pushes.images)
 }
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_are_sent_in_a_request_that_older_agents_refuse() {
+    fn limits_are_sent_in_a_request_of_their_own() {
         let state = create_state();
         let limits = |roles, what: &What| {
             let interaction = Interaction { what: Some(what.clone()), ..Interaction::default() };

@@ -179,8 +179,7 @@ impl Assignment {
         // A task is arriving if it is being moved to this node. Tests activate the deliberate bug to prove
         // that the simulation detects it.
         let arriving = task.node != Some(self.node) && !planted_bugs::is_active(Bug::ArrivalUnmarked);
-        // An arriving task is only prepared. This also keeps an older agent, which ignores `moving`, from
-        // starting it.
+        // An arriving task is only prepared.
         let desired = if arriving { DesiredState::Ready } else { choose_desired_state(task) };
         let is_new = self.sent.insert(id, SentTask::from_task(state, task)).is_none();
         // The agent still has the files of tasks that it knows, and a task that has to stop needs none.

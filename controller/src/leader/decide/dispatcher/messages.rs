@@ -9,7 +9,6 @@ use thiserror::Error;
 use super::{
     DispatcherState, EndReason, Session, SessionKey,
     duplicate_agents::{CurrentSession, Decision, describe_copy, is_other_machine},
-    network_updates::AcceptedFormats,
 };
 use wharf_cluster::{
     ids::NodeId,
@@ -200,11 +199,7 @@ impl DispatcherState {
         self.end_session(node, EndReason::Replaced);
         self.last_session += 1;
         let key = SessionKey { node, number: self.last_session };
-        let formats = AcceptedFormats {
-            peer_changes: hello.takes_peer_changes,
-            packed_lists: hello.takes_packed_lists,
-        };
-        self.sessions.insert(node, Session::new(key, self.term, hello.process, formats));
+        self.sessions.insert(node, Session::new(key, self.term, hello.process));
         self.nodes_with_messages.insert(node);
         self.expect_lost_nodes(state, known, now);
         self.node_updates.set_description(node, description);

@@ -32,22 +32,12 @@ use wharf_proto::v1::{
     RelayPartners, ServiceEndpoint, ServiceNetwork, VersionPort,
 };
 
-/// Compact forms of updates that an agent understands. Older agents understand neither.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct AcceptedFormats {
-    /// Without this, the agent gets the whole network when one of its nodes changes.
-    pub(super) peer_changes: bool,
-    /// Without this, each task and peer in an update is a Protobuf message of its own, which is much larger.
-    pub(super) packed_lists: bool,
-}
-
 /// Network updates sent in one session.
 #[derive(Debug)]
 pub(super) struct NetworkUpdates {
     node: NodeId,
     /// Number of the last update.
     sequence: u64,
-    formats: AcceptedFormats,
     /// Networks that the agent knows, by their VNIs (numeric identifiers). The value is true for an encrypted
     /// one.
     known_networks: BTreeMap<u32, bool>,
@@ -82,14 +72,8 @@ impl<'a> NetworkContext<'a> {
 
 impl NetworkUpdates {
     /// Creates the updates of a session in which nothing was sent yet.
-    pub(super) fn new(node: NodeId, formats: AcceptedFormats) -> Self {
-        NetworkUpdates {
-            node,
-            sequence: 0,
-            formats,
-            known_networks: BTreeMap::new(),
-            unconfirmed: VecDeque::new(),
-        }
+    pub(super) fn new(node: NodeId) -> Self {
+        NetworkUpdates { node, sequence: 0, known_networks: BTreeMap::new(), unconfirmed: VecDeque::new() }
     }
 
     /// Returns an update with everything that concerns the node.
@@ -106,7 +90,7 @@ impl NetworkUpdates {
             .state
             .find_isolation(self.node)
             .map(|allowed| NodeIsolation { allowed: allowed.iter().map(ToString::to_string).collect() });
-        self.add_tasks(&mut update, &tasks);
+        pack(&mut update, &tasks);
         self.await_confirmation(context.draining.waiting_for(self.node).collect());
         update
     }
@@ -126,18 +110,9 @@ impl NetworkUpdates {
         });
         let draining = draining.collect();
         let (mut update, tasks) = self.build_update(context, changed);
-        self.add_tasks(&mut update, &tasks);
+        pack(&mut update, &tasks);
         self.await_confirmation(draining);
         Some(update)
-    }
-
-    /// Completes an update with its tasks, in the most compact form that the agent understands.
-    fn add_tasks(&self, update: &mut NetworkNews, tasks: &TaskChanges<'_>) {
-        if self.formats.packed_lists {
-            pack(update, tasks);
-        } else {
-            tasks.add_plain(update);
-        }
     }
 
     /// Records that `tasks` may stop as soon as the agent has applied the last update.
@@ -250,7 +225,7 @@ impl NetworkUpdates {
         // keys are needed.
         let is_encryption_unchanged =
             || self.known_networks.get(&vni) == Some(&context.is_encrypted(network));
-        if !self.formats.peer_changes || nodes.contains(&self.node) || !is_encryption_unchanged() {
+        if nodes.contains(&self.node) || !is_encryption_unchanged() {
             return None;
         }
         let members = nodes.iter().filter_map(|node| network.nodes.get_key_value(node));

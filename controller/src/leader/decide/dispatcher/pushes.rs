@@ -35,7 +35,7 @@ pub fn find_pushes(request: &open_stream::What) -> Option<PushRequest> {
 fn list_build_pushes(build: &Build) -> Vec<String> {
     match &build.pushes {
         Some(pushes) => pushes.images.clone(),
-        // An older client, which does not say whether the image is pushed.
+        // Without the list, the request was checked as a push of the built image.
         None => vec![build.name.clone()],
     }
 }

@@ -9,7 +9,7 @@ use super::{
     assignment::Assignment,
     legacy::lower_messages,
     network_changes::NetworkChanges,
-    network_updates::{AcceptedFormats, NetworkContext, NetworkUpdates},
+    network_updates::{NetworkContext, NetworkUpdates},
     node_tasks::NodeTasks,
     proxies::{ProxyData, SentToProxy},
     registries::SentSettings,
@@ -113,7 +113,7 @@ pub(super) struct Session {
 }
 
 impl Session {
-    pub(super) fn new(key: SessionKey, term: u64, process: String, formats: AcceptedFormats) -> Self {
+    pub(super) fn new(key: SessionKey, term: u64, process: String) -> Self {
         let outbox = Outbox {
             welcome: true,
             controller_addresses: true,
@@ -127,7 +127,7 @@ impl Session {
             heartbeat_interval: Duration::ZERO,
             process,
             last_message: Duration::ZERO,
-            network_updates: NetworkUpdates::new(key.node, formats),
+            network_updates: NetworkUpdates::new(key.node),
             assignment: Assignment::new(key.node, term, key.number),
             registries: SentSettings::default(),
             proxy: SentToProxy::default(),

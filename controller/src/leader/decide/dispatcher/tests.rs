@@ -42,6 +42,8 @@ pub(super) struct TestCluster {
     pub(super) state: State,
     pub(super) dispatcher: DispatcherState,
     pub(super) now: Duration,
+    /// Peers in each node's first network, as its agent knows them after the messages that were taken.
+    peers: std::collections::BTreeMap<NodeId, Vec<v1::NetworkPeer>>,
 }
 
 impl TestCluster {
@@ -50,7 +52,7 @@ impl TestCluster {
         let state = State::default();
         // The leader of term 1. There were no sessions before.
         let dispatcher = DispatcherState::new(1, 0, TIMINGS, &state, Duration::ZERO);
-        let mut cluster = TestCluster { state, dispatcher, now: Duration::ZERO };
+        let mut cluster = TestCluster { state, dispatcher, now: Duration::ZERO, peers: [].into() };
         let nodes: Vec<NodeId> = (0..nodes).map(|number| cluster.register(&format!("n{number}"))).collect();
         for node in &nodes {
             cluster.open_session(*node).unwrap();
@@ -160,7 +162,24 @@ impl TestCluster {
     }
 
     pub(super) fn take_messages(&mut self, node: NodeId) -> Vec<Message> {
-        self.dispatcher.take_messages(self.key(node), &self.state)
+        let mut messages = self.dispatcher.take_messages(self.key(node), &self.state);
+        for message in &mut messages {
+            let Message::NetworkNews(update) = message else { continue };
+            wharf_proto::network_packing::unpack(update).unwrap();
+            let peers = self.peers.entry(node).or_default();
+            if let Some(network) = update.networks.first() {
+                peers.clone_from(&network.peers);
+            } else if let Some(changes) = update.peer_changes.first() {
+                peers.retain(|peer| !changes.gone_nodes.contains(&peer.node));
+                for changed in &changes.peers {
+                    match peers.iter().position(|peer| peer.node == changed.node) {
+                        Some(index) => peers[index].clone_from(changed),
+                        None => peers.push(changed.clone()),
+                    }
+                }
+            }
+        }
+        messages
     }
 
     pub(super) fn has_state(&self, node: NodeId, state: NodeState) -> bool {

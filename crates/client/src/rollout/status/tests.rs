@@ -186,6 +186,7 @@ fn exhausted_attempts_and_global_services_without_nodes_fail_immediately() {
     global.waiting = "waiting for a node: 3 of 3 nodes: not ready".to_owned();
     assert_eq!(status(&global, &[]), ServiceStatus::Pending(global.waiting.clone()));
     global.waiting.clear();
+    global.unplaceable = true;
     global.unplaced.insert(2, "3 of 3 nodes: constraint node.labels.disk==ssd".to_owned());
     let reason = "no node matches: 3 of 3 nodes: constraint node.labels.disk==ssd";
     assert_eq!(status(&global, &[]), ServiceStatus::Failed(reason.to_owned()));

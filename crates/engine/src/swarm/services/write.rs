@@ -213,7 +213,7 @@ async fn roll_back(engine: &Engine, service: v1::Service) -> Reply {
             service.name
         )));
     }
-    // Older clusters have no plan, and the undo itself reports any other error.
+    // The plan only gives warnings, and the undo itself reports any error.
     let request = PlanUndoRequest { service: service.name.clone(), ..Default::default() };
     let plan = engine.api().plan_undo(request).await.ok().and_then(|undo| undo.into_inner().plan);
     let request =

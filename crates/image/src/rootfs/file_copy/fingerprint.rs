@@ -65,8 +65,9 @@ impl TreeHasher {
             // of this one.
             //
             // The empty segment at the end of a sparse file hashes an incomplete last block again. So a move
-            // fails if such a file is sparse on only one of the nodes. This has to stay: older agents compute
-            // the same digest, and any other would fail the moves in which it is sparse on both.
+            // fails if such a file is sparse on only one of the nodes. This has to stay: agents of feature
+            // level 9 compute the same digest, and any other would fail the moves in which it is sparse on
+            // both.
             let end = segment.offset + segment.length;
             let start = segment.offset.max(hashed_until).min(end);
             self.add_blocks(&file, start, end)?;

@@ -21,8 +21,7 @@ pub(super) struct LogSource<'a> {
     request: LogsRequest,
     /// `None` until `next` opens the stream, and after it has broken.
     stream: Option<Streaming<LogEntry>>,
-    /// Time of the last returned line of each task, in nanoseconds, by the task's id. Controllers of older
-    /// versions do not send the id, so the key is then the task's name, which all tasks of a slot share.
+    /// Time of the last returned line of each task, in nanoseconds, by the task's id.
     last_returned: BTreeMap<String, u64>,
     /// Value of `last_returned` when the current stream started. A restarted stream repeats lines up to these
     /// times, which are skipped.
@@ -83,18 +82,13 @@ impl<'a> LogSource<'a> {
                 Ok(Some(entry)) => {
                     self.delays = retry_delays(RETRY_DELAY);
                     self.is_incomplete |= entry.unreadable;
-                    let resumes_after = self
-                        .resumes_after
-                        .get(&entry.task_id)
-                        .or_else(|| self.resumes_after.get(&entry.task));
-                    if resumes_after.is_some_and(|last| entry.at <= *last) {
+                    if self.resumes_after.get(&entry.task_id).is_some_and(|last| entry.at <= *last) {
                         continue;
                     }
                     // Messages of Wharf itself, such as an unreachable node, have the stream `wharf`. They
                     // have no position in the log.
                     if entry.stream != "wharf" {
-                        let task = if entry.task_id.is_empty() { &entry.task } else { &entry.task_id };
-                        self.last_returned.insert(task.clone(), entry.at);
+                        self.last_returned.insert(entry.task_id.clone(), entry.at);
                     }
                     return Ok(Some(entry));
                 }
@@ -114,18 +108,11 @@ impl<'a> LogSource<'a> {
 
     /// Returns the request for the lines that were not returned yet.
     fn create_request(&self) -> LogsRequest {
-        let mut request = self.request.clone();
-        let Some(oldest_nanos) = self.last_returned.values().min() else { return request };
-        request.continuation = Some(LogsContinuation {
+        let continuation = (!self.last_returned.is_empty()).then(|| LogsContinuation {
             last_received: self.last_returned.clone(),
-            tail: request.tail,
-            since: request.since,
+            tail: self.request.tail,
+            since: self.request.since,
         });
-        // Controllers of older versions ignore `continuation`, and have one start time for all tasks. So
-        // `since` is set to the oldest of the last returned lines, in milliseconds. `next` skips the lines
-        // that this repeats.
-        request.tail = None;
-        request.since = request.since.max(oldest_nanos / 1_000_000);
-        request
+        LogsRequest { continuation, ..self.request.clone() }
     }
 }

@@ -30,13 +30,13 @@ fn both_nodes_have_a_moving_task_and_all_get_a_route_to_it_afterwards() {
     let messages = cluster.take_messages(nodes[0]);
     assert_eq!(find_assigned(&messages), None);
     let update = find_network_update(&messages).unwrap();
-    assert_eq!(update.networks[0].peers[0].fixed_addresses, [address]);
+    assert_eq!(cluster.peers[&nodes[0]][0].fixed_addresses, [address]);
     assert_eq!(update.tasks[0].node, nodes[1].to_string());
 
     cluster.report(nodes[1], 2, task, "failed");
     cluster.apply_proposals();
-    let messages = cluster.take_messages(nodes[0]);
-    assert!(find_network_update(&messages).unwrap().networks[0].peers[0].fixed_addresses.is_empty());
+    cluster.take_messages(nodes[0]);
+    assert!(cluster.peers[&nodes[0]][0].fixed_addresses.is_empty());
 }
 
 #[test]

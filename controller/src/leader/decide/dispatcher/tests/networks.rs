@@ -112,10 +112,10 @@ fn a_node_gets_a_network_before_its_first_task_in_it() {
     assert_eq!(cluster.take_messages(nodes[1]), []);
     cluster.place(nodes[1]);
     let messages = cluster.take_messages(nodes[0]);
-    let Some(NetworkNews { networks, services, .. }) = find_network_update(&messages) else {
+    let Some(NetworkNews { peer_changes, services, .. }) = find_network_update(&messages) else {
         panic!("{messages:?}")
     };
-    assert_eq!((networks[0].peers[0].subnet.as_str(), services.len()), ("10.64.5.0/24", 0));
+    assert_eq!((peer_changes[0].peers[0].subnet.as_str(), services.len()), ("10.64.5.0/24", 0));
     assert_eq!(cluster.take_messages(nodes[2]), []);
 }
 
@@ -138,8 +138,8 @@ fn within_a_vpn_a_nodes_key_is_sent_only_for_encrypted_networks() {
         let message = agent_message::Message::Description(message);
         cluster.send(nodes[1], message);
         cluster.apply_proposals();
-        let messages = cluster.take_messages(nodes[0]);
-        find_network_update(&messages).unwrap().networks[0].peers[0].wireguard_key.clone()
+        cluster.take_messages(nodes[0]);
+        cluster.peers[&nodes[0]][0].wireguard_key.clone()
     };
     assert_eq!(describe(&mut cluster, "one"), "");
     let spec = NetworkSpec { encrypted: true, ..NetworkSpec::default() };
@@ -366,7 +366,7 @@ fn ingress_ports_are_sent_to_all_nodes() {
 }
 
 #[test]
-fn limited_ports_are_only_in_fields_that_old_agents_ignore() {
+fn limited_ports_are_sent_in_fields_of_their_own() {
     use wharf_cluster::model::{AllowedSources, SourceRule};
     let (mut cluster, nodes) = TestCluster::new(1);
     cluster.execute(Command::RaiseLevel { to: Level::NEWEST });
@@ -410,8 +410,8 @@ fn ingress_networks_include_the_addresses_of_each_node() {
         .unwrap();
     cluster.apply_proposals();
     let sent_addresses = |cluster: &mut TestCluster| {
-        let messages = cluster.take_messages(nodes[0]);
-        find_network_update(&messages).unwrap().networks[0].peers[0].addresses.clone()
+        cluster.take_messages(nodes[0]);
+        cluster.peers[&nodes[0]][0].addresses.clone()
     };
     // The third feature level does not support these addresses. They are kept until the level is raised.
     assert_eq!(sent_addresses(&mut cluster), [""; 0]);
@@ -474,19 +474,17 @@ fn a_task_that_joins_a_network_is_announced_after_its_agent_reports_the_address(
 }
 
 #[test]
-fn long_lists_are_packed_only_for_agents_that_can_unpack_them() {
+fn long_lists_are_packed() {
     let (mut cluster, nodes) = start_cluster(2);
-    let hello = Hello { takes_packed_lists: true, ..cluster.hello(nodes[0], "") };
-    cluster.open_session_with(nodes[0], hello).unwrap();
     for node in nodes.iter().cycle().take(9) {
         start_task(&mut cluster, *node);
     }
-    let [mut packed, plain] =
-        [nodes[0], nodes[1]].map(|node| find_network_update(&cluster.take_messages(node)).unwrap().clone());
-    assert_eq!((packed.tasks.len(), plain.tasks.len(), plain.packed.len()), (0, 9, 0));
-    wharf_proto::network_packing::unpack(&mut packed).unwrap();
-    assert_eq!(packed.tasks, plain.tasks);
-    assert_eq!(packed.networks[0].peers[0].subnet, plain.networks[0].own);
+    let key = cluster.key(nodes[0]);
+    let messages = cluster.dispatcher.take_messages(key, &cluster.state);
+    let mut update = find_network_update(&messages).unwrap().clone();
+    assert_eq!(update.tasks.len(), 0);
+    wharf_proto::network_packing::unpack(&mut update).unwrap();
+    assert_eq!((update.tasks.len(), update.networks[0].peers.len()), (9, 1));
 }
 
 #[test]
@@ -505,9 +503,6 @@ fn a_stopping_task_waits_longer_for_each_node_of_its_network() {
 #[test]
 fn a_changed_node_is_sent_as_a_difference_unless_its_peers_need_more() {
     let (mut cluster, nodes) = start_cluster(4);
-    cluster
-        .open_session_with(nodes[0], Hello { takes_peer_changes: true, ..cluster.hello(nodes[0], "") })
-        .unwrap();
     nodes[..3].iter().for_each(|node| _ = cluster.place(*node));
     // Returns the numbers of peers in whole networks, of changed peers, and of peers that are gone.
     let count_peers = |cluster: &mut TestCluster| {
@@ -569,7 +564,7 @@ fn many_changes_are_sent_in_parts_but_all_before_a_new_task() {
     cluster.apply_proposals();
     let messages = cluster.take_messages(nodes[0]);
     let update = find_network_update(&messages).unwrap();
-    assert_eq!((update.networks.len(), update.gone_tasks.len()), (1, 500));
+    assert_eq!((update.peer_changes.len(), update.gone_tasks.len()), (1, 500));
     cluster.place(nodes[2]);
     assert_eq!(count_tasks(&mut cluster, nodes[2]), 1200);
 }

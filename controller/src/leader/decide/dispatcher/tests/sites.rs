@@ -84,7 +84,8 @@ fn report_tunnels(cluster: &mut TestCluster, node: NodeId, peers: &[NodeId]) {
 /// Returns how a node is told to reach its peers, in the update that waits for it.
 fn take_protections(cluster: &mut TestCluster, node: NodeId) -> Vec<&'static str> {
     let messages = cluster.take_messages(node);
-    let peers = &find_network_update(&messages).unwrap().networks[0].peers;
+    assert!(find_network_update(&messages).is_some(), "{messages:?}");
+    let peers = &cluster.peers[&node];
     let name = |peer: &v1::NetworkPeer| match (peer.way.as_str(), peer.awaits_encryption) {
         ("", true) => "pending",
         ("", false) => "plain",
