@@ -2,14 +2,12 @@
 //!
 //! * [`propose`]: writes; [`leader_clock`]: the time that their commands carry; `read_batches`: reads
 //! * [`vault`]: the key that encrypts secrets; `authority`: the CA; `credentials`: own certificates
-//! * `legacy`: the requests that older feature levels refuse
 //! * `extensions`: the state that higher layers attach to [`Core`]
 
 pub(crate) mod authority;
 pub(crate) mod credentials;
 mod extensions;
 pub mod leader_clock;
-pub(crate) mod legacy;
 pub mod propose;
 pub(crate) mod read_batches;
 pub mod vault;

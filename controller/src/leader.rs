@@ -20,7 +20,8 @@
 //!             the term has ended, a loop has failed, or a pause was requested
 //! ```
 //!
-//! Each entry into `leading` starts with new sessions and loops, even within the same term.
+//! Each entry into `leading` starts with new sessions and loops, even within the same term. They know no
+//! feature level below that of the previous release, so a leader first raises a lower one.
 
 pub(crate) mod agent_errors;
 pub(crate) mod agent_queries;
@@ -48,6 +49,7 @@ use crate::{
     core::{Core, Extension, propose::WriteError},
     leader::dispatcher::Dispatcher,
 };
+use wharf_cluster::level::Level;
 
 /// Delay before restarting the leader's loops after one of them exited while this controller still leads.
 const RESTART_DELAY: Duration = Duration::from_millis(200);
@@ -88,6 +90,14 @@ pub(crate) async fn run(core: Arc<Core>, features: Features, stop: CancellationT
         };
         // An error means that the replica has stopped.
         let Ok(current) = current else { return };
+        if core.published.state().level() < Level::PREVIOUS {
+            let Some(raised) = stop.run_until_cancelled(members::raise_level(&core)).await else { return };
+            if let Err(error) = raised {
+                tracing::debug!(%error, "cannot raise the feature level yet");
+                tokio::time::sleep(RESTART_DELAY).await;
+            }
+            continue;
+        }
         tracing::info!(term = current.term, "this controller is now the leader");
         let running = core.extension::<LoopControl>().running.lock().await;
         // The timestamps of commands continue from the timestamps of the previous leader.

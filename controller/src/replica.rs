@@ -160,6 +160,8 @@ pub struct Replica {
     events: Vec<Event>,
     /// True if the state was restored from a snapshot and has not been published since.
     was_restored: bool,
+    /// True if an upgrade has raised the feature level, and Raft has not been told yet.
+    was_upgraded: bool,
     published: Arc<PublishedState>,
 }
 
@@ -176,6 +178,7 @@ impl Replica {
             state: State::default(),
             events: Vec::new(),
             was_restored: false,
+            was_upgraded: false,
             published: published.clone(),
         };
         (replica, published)
@@ -199,7 +202,11 @@ impl StateMachine for Replica {
         if planted_bugs::is_active(Bug::LocalTime) {
             envelope.at = envelope.at.plus_millis(self.events.len() as u64);
         }
+        let before = self.state.level();
         let (outcome, events) = self.state.execute(&envelope);
+        // Each new cluster leaves the first level at once, and has no history to drop then.
+        let after = self.state.level();
+        self.was_upgraded |= after > before && after >= Level::PREVIOUS && !before.is_first();
         self.events.extend(events);
         Ok(outcome)
     }
@@ -225,6 +232,11 @@ impl StateMachine for Replica {
 
     fn estimate_snapshot_cost(&self) -> u64 {
         self.state.task_count() as u64 * LOG_BYTES_PER_TASK
+    }
+
+    /// After an upgrade, neither a restart nor a new controller has to replay the rules of the old level.
+    fn take_compaction_request(&mut self) -> bool {
+        std::mem::take(&mut self.was_upgraded)
     }
 
     fn snapshot(&self) -> SnapshotEncoder {
@@ -331,6 +343,17 @@ mod tests {
         other.restore(1, state);
         assert_eq!(*restored.state(), *published.state());
         assert!(other.decoder()(&mut b"nonsense".as_slice()).is_err());
+    }
+
+    #[test]
+    fn only_an_upgrade_asks_for_compaction() {
+        let (mut replica, _) = Replica::new(Level::NEWEST);
+        for (to, is_upgrade) in [(Level::PREVIOUS, false), (Level::NEWEST, true), (Level::NEWEST, false)] {
+            let command = Command::RaiseLevel { to };
+            let envelope = Envelope { at: Timestamp(1), request: None, command, audit: None };
+            replica.apply(1, 1, &encode_command(&envelope)).unwrap().unwrap();
+            assert_eq!(replica.take_compaction_request(), is_upgrade, "{to}");
+        }
     }
 
     #[test]

@@ -30,7 +30,6 @@ use crate::{
 };
 use wharf_cluster::{
     command::Command,
-    level::Level,
     model::{AuditEntry, AuditResult, MAX_DETAIL_BYTES},
     state::State,
 };
@@ -46,11 +45,6 @@ const EMERGENCY_ACTIONS: [&str; 5] =
 /// Header that marks a refusal which its handler has already recorded. The gate records unmarked refusals,
 /// but knows only their gRPC method.
 const RECORDED_HEADER: &str = "wharf-audited";
-
-/// Returns whether the cluster has an audit log.
-pub(crate) fn is_enabled(state: &State) -> bool {
-    state.level() >= Level::AUDIT_LOG
-}
 
 /// Returns an entry about an object of the whole cluster.
 pub(crate) fn describe(action: &str, object: impl Into<String>) -> AuditEntry {
@@ -115,9 +109,6 @@ pub(crate) fn format_identity_name(state: &State, identity: &Identity) -> String
 /// # Errors
 /// When no leader commits it in time.
 async fn record(core: &Core, entry: AuditEntry) -> Result<(), Status> {
-    if !is_enabled(&core.published.state()) {
-        return Ok(());
-    }
     let committed = commit::commit(core, Command::RecordAudit { entries: vec![entry] }).await;
     committed.map_err(|status| {
         Status::new(status.code(), format!("cannot write the audit log: {}", status.message()))
@@ -143,9 +134,7 @@ pub(crate) async fn record_allowed(core: &Core, entry: AuditEntry) -> Result<(),
 
 /// Queues an entry. It is committed within about a second, or as soon as that is possible.
 pub(crate) fn record_later(core: &Core, entry: AuditEntry) {
-    if is_enabled(&core.published.state()) {
-        core.extension::<AuditQueue>().add(entry);
-    }
+    core.extension::<AuditQueue>().add(entry);
 }
 
 /// Commits an entry now if that is possible, and else later. Admins must be able to log in while the

@@ -147,8 +147,6 @@ impl Call {
         command: Command,
     ) -> Result<Committed, Status> {
         let state = self.published.state();
-        // The checks and the audit log must see the command that is proposed.
-        let command = command.lower_to(state.level());
         // The lock below protects checks that depend on other writes. An admin's command in a cluster without
         // quotas has none. If its check fails, the path below records the refusal.
         if self.rights().is_admin() && state.quotas().next().is_none() && self.check(&state, &command).is_ok()
@@ -202,11 +200,8 @@ impl Call {
 
     /// Proposes a command that has passed the checks, together with its audit entry, and traces it.
     async fn propose_audited(&self, request: RequestId, command: Command) -> Result<Committed, Status> {
-        let entry = {
-            let state = self.published.state();
-            audit::is_enabled(&state)
-                .then(|| Box::new(self.attribute(audit::describe_command(&state, &command))))
-        };
+        let entry =
+            Some(Box::new(self.attribute(audit::describe_command(&self.published.state(), &command))));
         let traced = TracedRequest::begin(self, self.trace, &self.actor.name, &command);
         // A delegated deployment can wrap its command, so that its cause is recorded in the same Raft entry.
         let command = match self.find_delegation().and_then(|delegation| delegation.enclose.as_ref()) {

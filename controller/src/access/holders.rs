@@ -89,8 +89,7 @@ pub(crate) fn note_use(core: &Core, caller: &Caller) {
         let age = clock::now().duration_since(*at);
         age < NEW_ADDRESS_INTERVAL || (age < USE_INTERVAL && *from == address())
     });
-    // Records of certificates need the same feature level as the audit log.
-    if !is_recent && audit::is_enabled(&state) {
+    if !is_recent {
         core.extension::<AuditQueue>().add_certificate(role, &identity.id, Some(address()));
     }
 }

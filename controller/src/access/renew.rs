@@ -208,7 +208,7 @@ fn update_admin_context(core: &Core, own: &Credentials, path: &Path, controller:
         audit::record_later(core, AuditEntry { user: own.identity().to_string(), ..entry });
     }
     // Tell the cluster that this identity exists, if it does not know yet.
-    if audit::is_enabled(&state) && state.certificate_holder(HolderRole::Admin, id).is_none() {
+    if state.certificate_holder(HolderRole::Admin, id).is_none() {
         core.extension::<AuditQueue>().add_certificate(HolderRole::Admin, id, /* address */ None);
     }
     Ok(())

@@ -113,7 +113,7 @@ impl IdentityService {
     async fn record_certificate(&self, entry: AuditEntry, identity: &Identity, remote: IpAddr) {
         let state = self.core.published.state();
         let entry = audit::attribute(entry, &audit::format_identity_name(&state, identity), remote);
-        if identity.role == Role::Registry && audit::is_enabled(&state) {
+        if identity.role == Role::Registry {
             self.core.extension::<AuditQueue>().add_certificate(
                 HolderRole::Registry,
                 &identity.id,

@@ -30,6 +30,8 @@ use wharf_proto::{attach_advice, v1::Cause};
 /// Delay before a leader loop (such as the scheduler) proposes again while the replica is overloaded or the
 /// disk is nearly full.
 const OVERLOAD_RETRY_DELAY: Duration = Duration::from_millis(50);
+/// Longest time for which a proposal waits until the cluster's level is high enough to run.
+const RAISE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A committed command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -167,7 +169,7 @@ impl Proposer {
         self.propose_audited(request, command, /* audit */ None).await
     }
 
-    /// Proposes a command together with its entry for the audit log, which needs feature level 5.
+    /// Proposes a command together with its entry for the audit log.
     ///
     /// # Errors
     /// When the command is rejected or cannot be committed.
@@ -177,15 +179,34 @@ impl Proposer {
         command: Command,
         audit: Option<Box<AuditEntry>>,
     ) -> Result<Committed, WriteError> {
+        let creates_or_upgrades = matches!(
+            command,
+            Command::InitCluster { .. } | Command::SetControllerAddress { .. } | Command::RaiseLevel { .. }
+        );
+        if !creates_or_upgrades {
+            self.wait_for_running_level().await?;
+        }
         // The level never falls, so a command that is allowed now stays allowed.
         let cluster_level = self.published.state().level();
-        let command = command.lower_to(cluster_level);
         if !command.is_allowed_at(cluster_level) {
             return Err(WriteError::Level { needed: command.level(), cluster: cluster_level });
         }
         let envelope = Envelope { at: self.now(), request, command, audit };
         let applied = self.raft.propose(encode_command(&envelope)).await?;
         Ok(Committed { index: applied.index, reply: applied.output? })
+    }
+
+    /// Waits until the leader has raised a new or an old cluster to a level at which clusters run.
+    async fn wait_for_running_level(&self) -> Result<(), ProposeError> {
+        let is_reached = || self.published.state().level() >= Level::PREVIOUS;
+        if is_reached() {
+            return Ok(());
+        }
+        let mut changes = self.published.subscribe();
+        let wait = async { while !is_reached() && changes.next().await.is_some() {} };
+        // The state says below whether the wait has succeeded.
+        let _ = tokio::time::timeout(RAISE_TIMEOUT, wait).await;
+        if is_reached() { Ok(()) } else { Err(ProposeError::NotLeader { leader: None }) }
     }
 
     /// Proposes a command of a leader loop. Retries while the replica is overloaded or the disk is nearly

@@ -16,14 +16,12 @@
 //! * `uploaded_data`: refuses changes of a path that was uploaded once
 //! * `in_place`: uses a directory that is already on a node, instead of uploading it
 //! * `mount_kinds`: decides about the other mounts, and about the mounts of older stacks
-//! * `legacy_mounts`: handles mounts in clusters that cannot store files yet
 
 mod contents;
 mod directories;
 mod existing_data;
 mod in_place;
 mod last_apply;
-mod legacy_mounts;
 mod limits;
 mod mount_kinds;
 mod node_paths;
@@ -47,7 +45,7 @@ use crate::{
     core::Core,
     leader::Feature,
 };
-use wharf_cluster::{access::Action, command::Command, ids::NodeId, level::Level, state::State};
+use wharf_cluster::{access::Action, command::Command, ids::NodeId, state::State};
 use wharf_proto::{
     convert::check_name,
     project::{CHUNK_BYTES, MAX_BATCH_BYTES, MAX_BATCH_CHUNKS},
@@ -129,11 +127,6 @@ impl ProjectApi for ProjectService {
         let stack = request.into_inner().stack;
         check_name("stack", &stack)?;
         let state = call.read_latest().await?.state;
-        // Below this feature level, no project is stored. The answer is empty, so it needs no audit entry.
-        if state.level() < Level::PROJECT_FILES {
-            call.rights().check(Action::Deploy, &stack).map_err(refuse)?;
-            return Ok(Response::new(ReadProjectResponse::default()));
-        }
         // A project contains secrets. Users who may deploy can read them anyway, by mounting them.
         let mut entry = audit::describe("project.read", stack.as_str());
         entry.stack.clone_from(&stack);

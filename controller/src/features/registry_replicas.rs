@@ -16,7 +16,6 @@ use crate::{
 use wharf_cluster::{
     access::is_own_registry,
     command::Command,
-    level::Level,
     model::{RegistryRoles, ReplicaReport},
     registry_roles::{Decision, RegistryFacts, ReplicaReports},
     state::State,
@@ -47,10 +46,6 @@ pub(crate) async fn handle_report(
     // The roles tell nodes where to pull from. So only the cluster's own registries can get roles, or a
     // replica could redirect the pulls from a foreign registry.
     if registry.roles.is_none() && !is_own_registry(state, &host) {
-        return Ok(None);
-    }
-    // Roles exist from feature level 7 on.
-    if state.level() < Level::REGISTRY_STANDBYS {
         return Ok(None);
     }
     let sessions = find_sessions(core)?;

@@ -36,7 +36,6 @@ use wharf_cluster::{
     command::Command,
     handlers::derive_events,
     ids::{NodeId, Timestamp},
-    level::Level,
     model::{
         NodeState, StandbyChange, StandbyPhase,
         fencing::{FENCE_TIME, Leftover, grants_lease},
@@ -183,9 +182,8 @@ pub(crate) async fn sync(
     standbys.ports.lock().insert(node, u16::try_from(request.port).unwrap_or(0));
     // An arbiter is of use only if writers reach it without the leader.
     standbys.planner.lock().note_able_arbiter(node, request.can_arbitrate && request.port != 0);
-    let records_copies = state.level() >= Level::VOLUME_COPIES;
-    let mut response = SyncStandbysResponse { records_copies, ..SyncStandbysResponse::default() };
-    if let Some(copies) = request.copies.filter(|_| records_copies) {
+    let mut response = SyncStandbysResponse { records_copies: true, ..SyncStandbysResponse::default() };
+    if let Some(copies) = request.copies {
         response.has_all_copies = record_copies(core, &state, node, copies).await;
     }
     for volume in request.volumes.iter().filter_map(|name| state.volume(name)) {
@@ -204,8 +202,8 @@ pub(crate) async fn sync(
         // A copy of a unit for which the node has no order any more is a *leftover*. Tell the node that its
         // role has ended.
         let has_order = response.orders.iter().any(|order| order.unit == report.unit);
-        let hears_of_removals = records_copies && request.keeps_copies;
-        if !has_order && let Some(leftover) = judge_leftover(&state, node, &report.volumes, hears_of_removals)
+        if !has_order
+            && let Some(leftover) = judge_leftover(&state, node, &report.volumes, request.keeps_copies)
         {
             let must_save = !request.keeps_copies
                 && leftover == Leftover::Keep

@@ -104,18 +104,21 @@ async fn apply_change(core: &Core, term: u64, change: GroupChange) -> LoopResult
     Ok(())
 }
 
-/// Raises the cluster's feature level to the highest one that all controllers support. Does nothing while a
-/// controller is not connected, because its level is not known.
-async fn raise_level(core: &Core) -> LoopResult {
+/// Raises the cluster's feature level to the highest one that all controllers support. While a controller is
+/// not connected, that is only the level of the previous release, because older programs are refused.
+pub(super) async fn raise_level(core: &Core) -> LoopResult {
     let state = core.published.state();
     let supported_by_all = {
         let status = core.raft.status();
         let status = status.borrow();
         find_common_level(&state, &status, core.max_feature_level, &core.peers.infos())
     };
-    let Some(to) = supported_by_all.filter(|level| *level > state.level()) else { return Ok(()) };
+    let to = supported_by_all.unwrap_or(Level::PREVIOUS).max(Level::PREVIOUS);
+    if to <= state.level() {
+        return Ok(());
+    }
     core.proposer.propose_with_retry(Command::RaiseLevel { to }).await?;
-    let from: Level = state.level();
+    let from = state.level();
     tracing::info!(%from, %to, "raised the cluster's feature level: every controller supports it");
     Ok(())
 }

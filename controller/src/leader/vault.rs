@@ -15,7 +15,7 @@ use crate::{
     leader::{decide::membership::is_majority, dispatcher::Dispatcher},
     raft::ProposeError,
 };
-use wharf_cluster::{command::Command, event::Event, ids::ControllerId, level::Level, state::State};
+use wharf_cluster::{command::Command, event::Event, ids::ControllerId, state::State};
 use wharf_identity::{VaultError, VaultKey};
 use wharf_proto::v1::{VaultKey as Message, identity_api_client::IdentityApiClient};
 
@@ -90,10 +90,6 @@ async fn distribute_key(
 ) -> Result<bool, DistributionError> {
     let state = core.published.state();
     let Some(info) = state.cluster() else { return Ok(true) };
-    // Secrets need the third feature level.
-    if state.level() < Level::SECRETS {
-        return Ok(true);
-    }
     // `info.vault` is the id of the key. It is empty until most of the voters have the key.
     let Some(key) = obtain_key(core, term, &state, &info.vault).await? else {
         tracing::warn!("no reachable controller has the key that encrypts secrets");

@@ -88,6 +88,12 @@ pub trait StateMachine: Send + 'static {
         0
     }
 
+    /// Returns true once after commands that must not be applied again. The replica then creates a snapshot,
+    /// and removes all entries up to these commands from its log.
+    fn take_compaction_request(&mut self) -> bool {
+        false
+    }
+
     /// Captures the state in constant time. The returned closure encodes it.
     fn snapshot(&self) -> SnapshotEncoder;
 

@@ -8,8 +8,8 @@ mod coverage;
 mod defaults;
 mod host_paths;
 mod labels;
-mod legacy;
 mod node_paths;
+mod older_backups;
 mod origin;
 mod points;
 mod repository;
@@ -17,6 +17,7 @@ mod restic_errors;
 mod retention;
 
 pub use crate::state::describe_pause;
+pub use checks::find_due_checks;
 pub use checks::{DueCheck, UntriedDirectory, is_repository_known, list_untried_directories};
 pub use cluster_repository::{
     REGISTRY_TAG, SET_REPOSITORY_COMMAND, STATE_FILE, STATE_TAG, Section, find_due_state_backup,
@@ -34,7 +35,6 @@ pub use labels::{
     BackupCommand, CommandTime, choose_copy_mode, find_commands, find_service_without_task,
     list_services_to_keep_awake,
 };
-pub use legacy::find_due_checks;
 pub use node_paths::{check_backup_permit, check_path_permit, check_scheduled_path, has_other_writer};
 pub use origin::{
     StoredBackup, describe_backup_owner, format_backup_owner, list_cluster_names, list_inherited_names,

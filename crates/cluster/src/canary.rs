@@ -25,7 +25,7 @@ use crate::{
     ids::Timestamp,
     model::{Canary, CanaryVerdict, DesiredState, Mode, Service, TaskState},
     planted_bugs::{self, Bug},
-    releases::{RollbackObstacle, plan_canary_rollback},
+    releases::{RollbackObstacle, plan_automatic_rollback},
     routing::read_declarations,
     state::State,
 };
@@ -102,15 +102,15 @@ impl Comparison {
 /// Returns the command with the verdict on a service's canary, or `None` if none runs.
 #[must_use]
 pub fn judge(state: &State, service: &Service, measured: &Measurements, now: Timestamp) -> Option<Command> {
-    let rollout = service.rollout.as_ref()?;
-    if !service.runs_canary() || service.is_paused() {
+    if service.rollout.is_none() || !service.runs_canary() || service.is_paused() {
         return None;
     }
     let (mut verdict, mut message) = decide(state, service, service.spec.canary.as_ref()?, measured, now);
     // A failed canary is rolled back in the name of its author, who may lack the rights for the earlier
     // version.
     let planned = if verdict == CanaryVerdict::Failed {
-        plan_canary_rollback(state, service, rollout.from, &message)
+        plan_automatic_rollback(state, service, &message)
+            .and_then(|rollback| rollback.map(Some).ok_or(RollbackObstacle::AlreadyUndone))
     } else {
         Ok(None)
     };

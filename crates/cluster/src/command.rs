@@ -14,7 +14,6 @@ mod adoption_changes;
 mod envelope;
 mod found_directory;
 mod impact;
-mod legacy;
 mod new_task;
 mod preemption;
 mod release_changes;

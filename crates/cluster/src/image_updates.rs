@@ -34,7 +34,6 @@ use crate::{
     data_effects::{DataEffect, DeclaredVolumes, EffectKind},
     handlers::check_as_authors,
     ids::Timestamp,
-    level::Level,
     model::{
         DesiredState, ExcludedImage, Exclusion, ImageCandidate, ImageCheckResult, ImageParts, ImagePolicy,
         Service, Task, TaskState, has_same_digest, strip_digest,
@@ -327,8 +326,7 @@ fn may_be_of_user(state: &State, service: &Service, policy: &ImagePolicy, image:
         has_same_digest(known, image)
             || range.as_ref().is_some_and(|range| range.is_successor(tag, ImageParts::split(known).tag))
     };
-    state.level() >= Level::GUARDED_IMAGE_UPDATES
-        && service.image_history.unguarded.as_ref().is_none_or(|images| images.iter().any(covers))
+    service.image_history.unguarded.as_ref().is_none_or(|images| images.iter().any(covers))
         && are_updates_guarded(state, service)
 }
 

@@ -14,7 +14,7 @@
 //! * `restart`: replaces tasks that ended or cannot stay on their node; `backoff`: delays of restarts after
 //!   failures
 //! * `rollout`: moves tasks to a new template; `canary`: runs only its first tasks, until it is promoted
-//! * `verdict`: judges a service in its releases; `legacy`: the steps that older feature levels replace
+//! * `verdict`: judges a service in its releases
 //! * `fallback`: starts the previous version in empty slots, while an update is paused or waits
 //! * `last_good`: the version for new and moved replicas, while an update cannot go on
 //! * `scale_down`: chooses the replicas that go; `pairing`: the slots of services that share namespaces
@@ -43,7 +43,6 @@ mod handover;
 mod job;
 mod job_rollback;
 mod last_good;
-mod legacy;
 mod lost_tasks;
 mod node_trouble;
 mod pairing;
@@ -150,9 +149,7 @@ pub fn reconcile(state: &State, scope: &Scope, now: Timestamp, limits: &Limits) 
             }
         }
     }
-    let Reconciliation { commands, later_reconciliations } = changes.build();
-    let commands = commands.into_iter().map(|command| command.lower_to(state.level())).collect();
-    Reconciliation { commands, later_reconciliations }
+    changes.build()
 }
 
 /// Passes a service to the orchestrator of its kind.
@@ -180,7 +177,7 @@ fn reconcile_service(context: &Context<'_>, changes: &mut ReconciliationBuilder)
         return;
     }
     // If a rollback begins, the template is about to change, so nothing else is done now.
-    if (context.steps.judge_release)(context, changes) {
+    if verdict::judge_release(context, changes) {
         return;
     }
     let spec = &context.service.spec;

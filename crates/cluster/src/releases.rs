@@ -9,14 +9,12 @@
 //! * `protections`: backups and standbys that return
 //! * [`points`]: restore points, and rollbacks that bring their data back
 //! * `left_failures`: rollbacks that leave the failed service as it is
-//! * `legacy`: the entries, which choose between these planners and those of older feature levels
 
 mod builds;
 mod data_risks;
 mod failures;
 mod kept;
 mod left_failures;
-mod legacy;
 mod limits;
 mod plan;
 pub mod points;
@@ -27,9 +25,8 @@ mod undo;
 
 pub use builds::{RolledBackBuild, find_rolled_back_build, keep_base_images, list_rolled_back_builds};
 pub use data_risks::{DataRisk, RiskKind, find_undo_risk, shares_all_data_with_canary};
-pub(crate) use failures::{RollbackObstacle, plan_failure};
+pub(crate) use failures::{RollbackObstacle, plan_automatic_rollback, plan_failure};
 pub use kept::{Kept, list_kept_by_plan, list_kept_by_release, list_not_undone};
 pub use left_failures::find_left_failure;
-pub(crate) use legacy::plan_canary_rollback;
-pub use legacy::{create_undo, plan_acceptance, plan_service_undo, plan_stack_acceptance, plan_stack_undo};
 pub use undo::check_service_undo;
+pub use undo::{create_undo, plan_acceptance, plan_service_undo, plan_stack_acceptance, plan_stack_undo};

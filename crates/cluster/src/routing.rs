@@ -17,7 +17,6 @@
 //!   a change would close; `host_routes`: the tunnels to tasks with the network of their node
 //! * `console`: the route of the console's host name; [`addresses`]: the DNS records of host names
 //! * [`certificates`]: the certificates that routes need; `notes`: what a plan says about routes
-//! * `legacy`: what older feature levels lack
 
 pub mod addresses;
 mod barriers;
@@ -30,7 +29,6 @@ mod entry_points;
 mod handshakes;
 mod helpers;
 mod host_routes;
-mod legacy;
 mod middlewares;
 mod notes;
 mod ports;
@@ -109,8 +107,9 @@ pub struct RouteSource {
 }
 
 impl Routing {
-    /// Builds the routes of a state, for [`Routing::derive`].
-    fn build(state: &State) -> Routing {
+    /// Derives the routes of a state.
+    #[must_use]
+    pub fn derive(state: &State) -> Routing {
         let mut routing = builder::build(state);
         routing.add_console(state);
         if !routing.table.routes.is_empty() {

@@ -18,7 +18,6 @@ use crate::{
     command::Command,
     handlers::{check_quotas, derive_events},
     ids::{ServiceId, TaskId, Timestamp},
-    level::Level,
     model::{ScalePolicy, ScalingObstacle, Service, count_replicas},
     planted_bugs::{self, Bug},
     sleep::{find_needed, is_unproven},
@@ -164,8 +163,7 @@ impl Scaler {
             } else {
                 String::new()
             };
-            let explanation = Command::ExplainScaling { service: service.id, obstacle, awake_reason }
-                .lower_to(state.level());
+            let explanation = Command::ExplainScaling { service: service.id, obstacle, awake_reason };
             if derive_events(state, &explanation).is_ok_and(|events| !events.is_empty()) {
                 commands.push(explanation);
             }
@@ -224,7 +222,7 @@ impl Observation {
             Some(ScalingObstacle::Quota)
         } else if need.tasks > policy.max {
             Some(ScalingObstacle::Maximum)
-        } else if wanted < replicas && service.runs_canary() && state.level() >= Level::SCALING_EXPLANATIONS {
+        } else if wanted < replicas && service.runs_canary() {
             Some(ScalingObstacle::Canary)
         } else if replicas > 0 {
             need.doubt

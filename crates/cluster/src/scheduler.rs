@@ -25,7 +25,6 @@ mod failures;
 mod fragmentation;
 mod global_tasks;
 mod group;
-mod legacy;
 mod neighbours;
 mod new_paths;
 mod node_queue;
@@ -192,7 +191,6 @@ pub fn schedule(state: &State) -> Decisions {
     defer_for_pre_start(state, &groups, &mut decisions.placed);
     decisions.taking_volumes =
         decisions.placed.extract_if(.., |(task, _)| state.has_waiting_volumes(*task)).collect();
-    decisions.lower_to(state.level());
     obsolete_reasons.extend(decisions.obsolete_reasons.drain(..));
     decisions.obsolete_reasons = obsolete_reasons.into_iter().collect();
     decisions

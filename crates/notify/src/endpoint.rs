@@ -24,7 +24,7 @@ use crate::{
     options::{Options, decode, locate_server, read_login},
     texts::fit_line,
 };
-use wharf_cluster::{level::Level, model::Message};
+use wharf_cluster::model::Message;
 
 /// Longest URL in bytes.
 const MAX_URL_BYTES: usize = 4096;
@@ -125,22 +125,6 @@ impl Endpoint {
             Format::Mattermost => "mattermost",
             Format::Webhook(_) => "webhook",
             Format::Call => "call",
-        }
-    }
-
-    /// Returns the lowest feature level at which controllers can parse this URL. At a lower level, the
-    /// cluster could elect a leader that cannot deliver the target's messages.
-    #[must_use]
-    pub fn find_level(&self) -> Level {
-        match &self.transport {
-            Transport::Http(hook) => match hook.format {
-                Format::Gotify | Format::Pushover | Format::Mattermost => Level::SEVENTH,
-                // `parse_ntfy` adds a query only for the option `actions`, which is newer than the others.
-                Format::Ntfy if hook.url.query().is_some() => Level::SEVENTH,
-                _ => Level::SIXTH,
-            },
-            Transport::Matrix(_) => Level::SEVENTH,
-            Transport::Smtp(_) => Level::SIXTH,
         }
     }
 

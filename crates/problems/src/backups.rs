@@ -7,7 +7,6 @@ use wharf_cluster::{
     access::find_volume_owner,
     backup::find_default_start,
     ids::Timestamp,
-    level::Level,
     model::{self, DefaultBackups},
     notices::{UnsavedData, describe_ended_backups, list_unsaved_data},
     state::State,
@@ -143,7 +142,7 @@ pub fn find_unsaved_data_problems(state: &State) -> Vec<Problem> {
 #[must_use]
 pub fn find_undecided_backups(state: &State) -> Option<Problem> {
     let is_undecided = state.cluster_repository()?.default_backups == DefaultBackups::Undecided;
-    (is_undecided && state.level() >= Level::DEFAULT_BACKUPS).then(|| {
+    is_undecided.then(|| {
         let title = "Volumes get no nightly backups".to_owned();
         let reason =
             "The cluster's repository is older than these backups, and no admin has decided about them";

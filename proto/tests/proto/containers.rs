@@ -60,15 +60,6 @@ fn reports_about_containers_are_converted_and_stored() {
     let command = Command::ReportTasks { reports: vec![report.clone()] };
     let envelope = Envelope { at: Timestamp(9), request: None, command, audit: None };
     assert_eq!(decode_command(&encode_command(&envelope), Level::FIFTH).unwrap(), envelope);
-
-    // Below feature level 5, controllers do not know trouble of nodes. Below level 4, they do not know
-    // standalone containers, and read each port as a list of two numbers.
-    let mut lowered = report;
-    lowered.lower_to(Level::THIRD);
-    assert_eq!((&lowered.container, lowered.node_trouble), (&None, false));
-    let port = rmp_serde::to_vec(&lowered.ports[3]).unwrap();
-    assert_eq!(port, rmp_serde::to_vec(&(83, 53)).unwrap());
-    assert_eq!(rmp_serde::from_slice::<PublishedPort>(&port).unwrap(), lowered.ports[3]);
 }
 
 #[test]

@@ -95,6 +95,10 @@ impl StateMachine for ObservedReplica {
         self.replica.is_batch_full()
     }
 
+    fn take_compaction_request(&mut self) -> bool {
+        self.replica.take_compaction_request()
+    }
+
     fn applied_batch(&mut self, applied: u64) {
         self.replica.applied_batch(applied);
         self.replica_events.add(ReplicaEvent::Published { index: applied, state: self.published.state() });

@@ -9,12 +9,17 @@ use anyhow::{Context, Result};
 use std::{collections::BTreeMap, path::Path};
 
 const EXCEPTIONS: &str = "tools/xtask/src/levels/exceptions.txt";
-/// Starts of the paths whose job is the level. Modules named `legacy*` may compare it, too.
-const PLACES: [&str; 5] = [
+/// Starts of the paths whose job is the level.
+const PLACES: [&str; 10] = [
+    "controller/src/core/propose.rs",
+    "controller/src/leader.rs",
     "controller/src/leader/members.rs",
+    "controller/src/replica.rs",
     "crates/cluster/src/handlers/rules.rs",
     "crates/cluster/src/level",
+    "crates/cluster/src/migrate.rs",
     "crates/cluster/src/model/levels.rs",
+    "crates/cluster/src/replay/",
     "crates/codec/",
 ];
 /// Constants of the type `Level` of `tracing`.
@@ -59,11 +64,7 @@ fn parse_exceptions(list: &str) -> Result<BTreeMap<&str, usize>> {
 }
 
 fn is_checked(path: &str) -> bool {
-    let is_legacy = path.split('/').any(|part| part.starts_with("legacy"));
-    !path.starts_with("tools/")
-        && !is_test(path)
-        && !is_legacy
-        && !PLACES.iter().any(|place| path.starts_with(place))
+    !path.starts_with("tools/") && !is_test(path) && !PLACES.iter().any(|place| path.starts_with(place))
 }
 
 /// Counts the comparisons outside of comments and tests. rustfmt puts spaces around their operators.
@@ -123,9 +124,7 @@ mod tests {
     #[test]
     fn only_the_common_path_is_checked() {
         assert!(is_checked("crates/cluster/src/handlers/tasks.rs"));
-        for path in
-            ["crates/cluster/src/state/legacy/events.rs", "crates/cluster/src/level.rs", "tests/src/a.rs"]
-        {
+        for path in ["crates/cluster/src/replay/tasks.rs", "crates/cluster/src/level.rs", "tests/src/a.rs"] {
             assert!(!is_checked(path), "{path}");
         }
     }

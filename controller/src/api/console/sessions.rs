@@ -131,7 +131,7 @@ pub(super) async fn create_link(call: &Call, identity: &Identity, user: &str) ->
     };
     let (secret, session) = create_session(&state, role, &holder, /* is_link */ true)?;
     let command = Command::OpenConsoleSession { session, link: None };
-    let entry = audit::is_enabled(&state).then(|| Box::new(call.attribute(entry)));
+    let entry = Some(Box::new(call.attribute(entry)));
     call.proposer.propose_audited(/* request */ None, command, entry).await?;
     // Browsers do not send the part after `#`. So the secret reaches no log, and programs that fetch previews
     // of links do not redeem it.

@@ -8,7 +8,6 @@ use crate::{
     leader::offload::run_preview,
 };
 use wharf_cluster::{
-    level::Level,
     model::TaskState,
     preview::{
         DrainedTask, Fate, Outage, OutageCause, Pace, PlannedMove, Sleeper, list_drain_outages,
@@ -23,8 +22,7 @@ pub(super) async fn plan(call: &Call, request: &PlanDrainRequest) -> Result<Plan
     let moves_volumes = request.volumes;
     let state = call.published.state();
     let state_for_decision = state.clone();
-    let pace =
-        if request.is_paced && state.level() >= Level::PACED_DRAINS { Pace::Paced } else { Pace::AtOnce };
+    let pace = if request.is_paced { Pace::Paced } else { Pace::AtOnce };
     let decide = move || -> Result<_, Rejection> {
         let plan = plan_drain(&state_for_decision, node, moves_volumes)?;
         let outages = list_drain_outages(&state_for_decision, node, &plan, pace)?;

@@ -41,11 +41,9 @@ pub(super) async fn set_availability(
     let availability = parse_availability(&request.availability)?;
     let node = find_node(call, &request.node)?;
     let state_before_drain = (availability == Availability::Drained).then(|| call.published.state());
-    let command = match &state_before_drain {
-        Some(state) if request.is_paced => Command::DrainNode { node }.lower_to(state.level()),
-        _ => Command::SetAvailability { node, availability },
-    };
-    let is_paced = matches!(command, Command::DrainNode { .. });
+    let is_paced = request.is_paced && availability == Availability::Drained;
+    let command =
+        if is_paced { Command::DrainNode { node } } else { Command::SetAvailability { node, availability } };
     let response = write(call, &request.request_id, command).await?;
     let stranded = match state_before_drain {
         Some(state) => find_stranded_services(&state, node).await,

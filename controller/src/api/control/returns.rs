@@ -5,7 +5,6 @@ use tonic::Status;
 use super::{plan::plan_change, undo::reject};
 use crate::{
     access::{Call, refuse, views::convert_kept},
-    core::legacy::LevelNeed,
     features::plans::{
         Change,
         points::{describe_return, to_names},
@@ -38,7 +37,6 @@ pub(super) fn plan(
     if stack.is_empty() || skips_point {
         return Err(Status::invalid_argument("with_data: cannot be combined with a service or skips_point"));
     }
-    LevelNeed::RestorePoints.check(state)?;
     let mut planned = plan_return(state, stack, to).map_err(reject)?;
     let rights = call.rights();
     if !rights.is_admin() {

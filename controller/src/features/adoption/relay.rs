@@ -16,7 +16,6 @@ use crate::{
 use wharf_cluster::{
     command::{AdoptionChange, Command},
     ids::NodeId,
-    level::Level,
     model::{Adoption, AdoptionStage},
 };
 use wharf_proto::{
@@ -106,29 +105,23 @@ impl Relay {
         state.node(self.node).is_some_and(|node| state.is_trusted(node))
     }
 
-    fn stores_adoptions(&self) -> bool {
-        self.call.published.state().level() >= Level::ADOPTIONS
-    }
-
     /// Returns whether the leader may act on a record. One that only a node has could name anything.
     pub(super) fn can_act_on(&self, record: &AdoptionRecord) -> bool {
-        record.is_replicated || self.is_trusted() || !self.stores_adoptions()
+        record.is_replicated || self.is_trusted()
     }
 
     /// Stores the intents, and gives the node its records without the stacks.
     async fn begin(&self, requested: &[AdoptionRecord]) -> Result<(), Status> {
         let mut records = requested.to_vec();
-        if self.stores_adoptions() {
-            let names = records.iter().map(|record| record.name.clone()).collect();
-            let known = self.list(&AdoptedProjects { names }).await?;
-            // Another command has stopped these projects, and their intents must stay.
-            records.retain(|new| {
-                !known.iter().any(|old| old.name == new.name && old.phase() > AdoptionPhase::Copying)
-            });
-            for record in &mut records {
-                self.store(record, AdoptionStage::Copying, /* is_delivered */ false).await?;
-                remove_spec(record);
-            }
+        let names = records.iter().map(|record| record.name.clone()).collect();
+        let known = self.list(&AdoptedProjects { names }).await?;
+        // Another command has stopped these projects, and their intents must stay.
+        records.retain(|new| {
+            !known.iter().any(|old| old.name == new.name && old.phase() > AdoptionPhase::Copying)
+        });
+        for record in &mut records {
+            self.store(record, AdoptionStage::Copying, /* is_delivered */ false).await?;
+            remove_spec(record);
         }
         self.pass_on(&Step::Begin(AdoptionRecords { records })).await.map(drop)
     }
@@ -136,11 +129,6 @@ impl Relay {
     /// Stores records that only the node has had. They come from the admin who has seen them, because the
     /// node could answer a second question differently.
     async fn take_over(&self, records: &[AdoptionRecord]) -> Result<(), Status> {
-        if !self.stores_adoptions() {
-            return Err(Status::failed_precondition(
-                "the cluster cannot store adoptions yet: upgrade all controllers first",
-            ));
-        }
         for record in records {
             if self.call.published.state().adoption(self.node, &record.name).is_none() {
                 let (stage, is_delivered) = find_stage(record);

@@ -14,11 +14,10 @@ use super::{
 use crate::{
     access::{Call, write},
     base::clock,
-    core::{Core, legacy::check_level},
+    core::Core,
 };
 use wharf_cluster::{
     command::Command,
-    level::Level,
     model::{AuditRecord, AuditServer, Blob},
     state::State,
 };
@@ -139,8 +138,7 @@ impl AuditApi for AuditService {
         &self,
         request: Request<ReadAuditRequest>,
     ) -> Result<Response<Self::ReadAuditStream>, Status> {
-        let state = self.core.read_latest().await?.state;
-        check_level(&state, Level::AUDIT_LOG)?;
+        self.core.read_latest().await?;
         let (client, stream) = mpsc::channel(2);
         let core = self.core.clone();
         tokio::spawn(async move { send_entries(&core, request.into_inner(), &client).await });

@@ -28,7 +28,7 @@ use crate::{
     },
     replica::View,
 };
-use wharf_cluster::{level::Level, state::State};
+use wharf_cluster::state::State;
 use wharf_identity::{Authority, Identity, Role};
 use wharf_proto::v1::{BackupChunk, RestoreRequest, RestoreResponse, restore_request::Part};
 
@@ -175,7 +175,6 @@ fn issue_certificate(state: &State, core: &Core, csr: &str, admin: &str) -> Resu
         cert_pem: sign_certificate(&authority, &timings, csr, &identity, &[])?,
         ca_pem: authority.certificate_pem().to_owned(),
         cluster_id: authority.cluster().to_owned(),
-        // The restore raises the cluster to this level.
-        is_silent: core.max_feature_level >= Level::SILENT_RESTORES,
+        is_silent: true,
     })
 }

@@ -219,7 +219,7 @@ async fn store_account(
         Some(stored) if stored <= new_expiry && new_expiry <= stored.plus(tolerance) => stored,
         _ => new_expiry,
     };
-    let mut account = Account {
+    let account = Account {
         id: id.clone(),
         kind: AccountKind::Login,
         grants: applicant.grants.clone(),
@@ -235,7 +235,6 @@ async fn store_account(
         provider: provider_name.to_owned(),
         addresses: Vec::new(),
     };
-    account.lower_to(state.level());
     if existing.is_some_and(|(_, existing)| *existing == account) {
         return Ok(id);
     }

@@ -10,7 +10,7 @@ use tonic::{Request, Response, Status};
 use super::delivery::{format_secret_binding, parse_url, send};
 use crate::{
     access::{Call, audit, outgoing::admit, refuse, write},
-    core::{Core, legacy::check_level, propose::parse_request_id},
+    core::{Core, propose::parse_request_id},
 };
 use wharf_cluster::{
     access::{Action, Rights, check_connection},
@@ -125,8 +125,6 @@ fn prepare_target(call: &Call, state: &State, request: &AddTargetRequest) -> Res
     let stacks = check_settings(request)?;
     let endpoint = parse_url(&request.url, Millis(request.interval))
         .map_err(|error| Status::invalid_argument(format!("url: {error:#}")))?;
-    // Any controller can become the leader, so all of them must know this kind of URL.
-    check_level(state, endpoint.find_level())?;
     let (host, port) = endpoint.find_server();
     check_connection(state, call.rights(), /* stack */ None, host, port).map_err(refuse)?;
     let url = call

@@ -35,7 +35,6 @@ use super::{
 use wharf_cluster::{
     directories::{Arrangement, PathUse, arrange, find_inner_path, format_volume_name},
     keywords::Keyword,
-    level::Level,
     model::{Binding, DirectoryMount, DirectorySpec, MountKind, Order},
 };
 use wharf_proto::project::has_file_names;
@@ -109,7 +108,7 @@ impl<'a> Staging<'a> {
             contents,
             has_moved: previous_layout.map(locate_project) != layout.map(locate_project),
         };
-        self.declare_volumes(spec, &binds, &directories.arrangement);
+        Self::declare_volumes(spec, &directories.arrangement);
 
         // Replace the mounts. A source that is in no volume is one to which nothing can write.
         let mut has_guesses = false;
@@ -129,14 +128,13 @@ impl<'a> Staging<'a> {
         Ok(!has_guesses)
     }
 
-    /// Returns whether the controllers and the agents support directories. One such agent is enough. No agent
-    /// is needed if the cluster has no nodes yet, or if the stack has directories already.
+    /// Returns whether the agents support directories. One such agent is enough. No agent is needed if
+    /// the cluster has no nodes yet, or if the stack has directories already.
     fn can_use_directories(&self) -> bool {
         let state = self.contents.state;
         let has_agent_support =
             state.nodes().next().is_none() || state.nodes().any(|node| node.description.has_directories);
-        state.level() >= Level::PROJECT_DIRECTORIES
-            && (has_agent_support || state.list_directory_volumes(self.contents.stack).next().is_some())
+        has_agent_support || state.list_directory_volumes(self.contents.stack).next().is_some()
     }
 
     /// Describes how each mount uses its source. `arrange` puts each use that has `is_writable` into a
@@ -202,12 +200,7 @@ impl<'a> Staging<'a> {
     }
 
     /// Adds the volumes of the directories to the spec, with their backup settings.
-    fn declare_volumes(
-        &mut self,
-        spec: &mut v1::StackSpec,
-        binds: &[OfferedBind<'a>],
-        arrangement: &Arrangement,
-    ) {
+    fn declare_volumes(spec: &mut v1::StackSpec, arrangement: &Arrangement) {
         for (name, directory) in arrangement.list_volumes() {
             let declared = spec.volumes.entry(name.to_owned()).or_default();
             // Only a volume that has a node can be backed up or have a standby, so such a volume does not
@@ -218,8 +211,7 @@ impl<'a> Staging<'a> {
             let binding = if needs_node { Binding::AtStart } else { directory.binding };
             declared.directory = Some((&DirectorySpec { binding, ..directory.clone() }).into());
         }
-        let omitted = self.omit_inner_backups(spec, binds, arrangement);
-        share_backups(spec, arrangement, &omitted);
+        share_backups(spec, arrangement);
     }
 
     /// Returns whether a mount that a guess has made read-only remains read-only. An upgrade must not restart
@@ -498,15 +490,12 @@ fn check_declaration(spec: &v1::StackSpec, mount: &DirectoryMount) -> Result<(),
 
 /// Copies the backup settings of each directory to the volumes within it, unless these have their own,
 /// because containers see all of them as one directory.
-/// The `omitted` volumes get none.
-fn share_backups(spec: &mut v1::StackSpec, arrangement: &Arrangement, omitted: &[String]) {
+fn share_backups(spec: &mut v1::StackSpec, arrangement: &Arrangement) {
     // In reverse order, inner directories come first, so a volume gets the settings of its nearest parent.
     for (name, directory) in arrangement.list_volumes().rev() {
         let Some(backup) = spec.volumes.get(name).and_then(|volume| volume.backup.clone()) else { continue };
         for (_, inner) in arrangement.list_inner(&directory.path) {
-            if !omitted.contains(&inner.volume) {
-                spec.volumes.entry(inner.volume).or_default().backup.get_or_insert_with(|| backup.clone());
-            }
+            spec.volumes.entry(inner.volume).or_default().backup.get_or_insert_with(|| backup.clone());
         }
     }
 }

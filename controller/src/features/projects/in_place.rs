@@ -31,7 +31,6 @@ use wharf_cluster::{
     access::{Privilege, check_privilege},
     directories::{Arrangement, find_inner_path, format_volume_name},
     ids::NodeId,
-    level::Level,
     model::{DirectoryMount, Volume},
     state::State,
 };
@@ -222,7 +221,7 @@ impl<'a> Staging<'a> {
             // its node has the directory at the new one.
             let has_moved = |node: NodeId| bind.is_some_and(|bind| bind.offer.node == state.node_name(node));
             if let Some(volume) = state.volume(name).filter(|volume| volume.find_origin().is_some())
-                && !(state.level() >= Level::DATA_RECORDS && find_node(volume).is_some_and(has_moved))
+                && !find_node(volume).is_some_and(has_moved)
             {
                 declared.options.clone_from(&volume.spec.options);
             } else if let Some(bind) = bind {
@@ -270,7 +269,7 @@ impl<'a> Staging<'a> {
     ) -> Option<String> {
         let name = format_volume_name(self.contents.stack, &part.source);
         let mut settings = self.declared_volumes.get(&name).cloned().unwrap_or_default();
-        if part.source == offer.source && self.contents.state.level() >= Level::NODE_PATH_BACKUPS {
+        if part.source == offer.source {
             settings.backup = None;
         }
         settings.directory = None;
@@ -331,7 +330,7 @@ impl<'a> Staging<'a> {
         let explanation = "No files from another place reach it";
         let has_files = offer.content() == Content::Data
             || self.find_tree(offer).is_some_and(|tree| !tree.has_only_placeholders());
-        if !is_same_path && mount.subpath.is_empty() && state.level() >= Level::DATA_RECORDS {
+        if !is_same_path && mount.subpath.is_empty() {
             let directory = PlannedUpload {
                 source: source.clone(),
                 path: bind.path.clone(),

@@ -35,7 +35,6 @@ use wharf_cluster::{
     command::{Command, Envelope},
     diff::Difference,
     ids::Timestamp,
-    level::Level,
     model::{MountKind, ProjectContent, ServiceName, StackSpec},
     state::State,
 };
@@ -110,10 +109,6 @@ impl StagedProject {
         check_project(&project)?;
         let stack = spec.name.clone();
         let mut staged = StagedProject { stack: stack.clone(), ..StagedProject::default() };
-        if state.level() < Level::PROJECT_FILES {
-            staged.leave_mounts(state, &project)?;
-            return Ok(staged);
-        }
         let key = match requester.vault.key_for_new_data(state) {
             Ok(key) => key,
             // A cluster that has lost its encryption key can still apply stacks without relative mounts, but
@@ -255,11 +250,6 @@ impl StagedProject {
 
     pub(super) fn warn(&mut self, service: &str, text: String) {
         self.reminders.push(PlannedNote::warning(NoteKind::Files, self.format_service_name(service), text));
-    }
-
-    /// Adds a warning about data that may be damaged or left behind.
-    pub(super) fn warn_about_data(&mut self, service: &str, text: String) {
-        self.reminders.push(PlannedNote::danger(NoteKind::Data, self.format_service_name(service), text));
     }
 
     pub(super) fn add_differences(&mut self, service: &str, differences: &[Difference]) {

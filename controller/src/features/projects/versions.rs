@@ -16,7 +16,7 @@ use std::{
 use prost::Message;
 use tonic::Status;
 
-use super::{contents::Contents, existing_data::is_within_data, legacy_mounts::lower_entries};
+use super::{contents::Contents, existing_data::is_within_data};
 use wharf_cluster::{
     diff::{Difference, DifferenceKind},
     model::ProjectContent,
@@ -133,7 +133,7 @@ impl<'a> Versions<'a> {
     /// Builds the listing that is stored for the files `tree`, which replace the files `before`. Returns its
     /// version.
     fn add_new_version(&mut self, before: &ProjectListing, tree: &ProjectListing) -> Result<String, Status> {
-        let entries = lower_entries(add_times(before, tree, self.now), self.contents.state.level());
+        let entries = add_times(before, tree, self.now);
         // Only the listing of a whole project has a layout, which tells how the project was loaded.
         let listing = ProjectListing { entries, layout: None };
         listing.check()?;
@@ -172,7 +172,6 @@ impl<'a> Versions<'a> {
         if let Some(outline) = super::last_apply::create_outline(listing) {
             let content = Arc::make_mut(&mut encrypted);
             content.outline = contents.seal_outline(&outline)?;
-            content.lower_to(contents.state.level());
         }
         self.new.listings.insert(version.clone(), encrypted);
         Ok(version)

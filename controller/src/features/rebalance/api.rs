@@ -11,10 +11,7 @@ use tonic::{Code, Status};
 
 use crate::{
     access::{Call, write, write_request::find_node},
-    core::{
-        legacy::LevelNeed,
-        propose::{WriteError, parse_request_id},
-    },
+    core::propose::{WriteError, parse_request_id},
     features::history::Reported,
     leader::{
         dispatcher::require_sessions,
@@ -55,9 +52,6 @@ pub(crate) async fn plan(
     request: v1::PlanRebalanceRequest,
 ) -> Result<v1::RebalancePlan, Status> {
     let state = call.read_latest().await?.state;
-    if !request.live {
-        LevelNeed::Rebalancing.check(&state)?;
-    }
     let sessions = require_sessions(call)?;
     let mut selection = Selection { services: None, is_live: request.live };
     for name in &request.names {

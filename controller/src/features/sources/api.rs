@@ -20,7 +20,6 @@ use wharf_cluster::{
     command::SourceChange,
     diff::Disclosure,
     ids::Millis,
-    level::Level,
     model::{DeploymentState, Source, SourceSecret, SourceSpec},
     sources::{DEFAULT_KEEP_TIME, Remote, check_source},
     state::State,
@@ -254,7 +253,7 @@ fn choose_keep_time(state: &State, request: &SetSourceRequest) -> Result<Option<
         (Some(time), _) if (MIN_KEEP_TIME..=MAX_KEEP_TIME).contains(&time) => Ok(Some(time)),
         (Some(_), _) => Err(Status::invalid_argument("keep-preview-data: must be between 1s and 10 years")),
         (None, Some(existing)) => Ok(existing.keep_preview_data),
-        (None, None) => Ok((state.level() >= Level::SEVENTH).then_some(DEFAULT_KEEP_TIME)),
+        (None, None) => Ok(Some(DEFAULT_KEEP_TIME)),
     }
 }
 

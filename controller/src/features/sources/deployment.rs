@@ -46,7 +46,6 @@ use wharf_cluster::{
     command::{Command, DeploymentStep, Preparation, SourceChange},
     diff::Disclosure,
     keywords::Keyword,
-    level::Level,
     model::{
         Commit, Deployment, DeploymentMessage, DeploymentState, PullPolicy, RestartOrigin, ServiceName,
         Source, SourceStack,
@@ -196,10 +195,7 @@ impl Attempt<'_> {
         // An approval is for the values too. The plan is stored encrypted.
         let planned = client.plan_stack(&stack.spec, &intent, /* show_values */ true).await;
         let PlannedStack { spec, mut plan } = planned.map_err(|error| self.classify_failed_plan(error))?;
-        // Below this level, nobody could accept the loss, so the plan only warns of it.
-        let accepts_loss =
-            deployment.accepts_loss || core.published.state().level() < Level::DEPLOYMENT_LOSSES;
-        if plan.has_unshown_loss && !accepts_loss {
+        if plan.has_unshown_loss && !deployment.accepts_loss {
             return Err(AttemptError::invalid(
                 format!(
                     "the commit has a loss that its files do not show; to accept it: wharf source deploy {name} --accept-loss"
@@ -460,11 +456,10 @@ fn limit_lines<'a>(texts: impl Iterator<Item = &'a String>) -> Vec<String> {
 
 /// Returns whether a commit adds or removes the digest of a running image. Its fingerprint hides that.
 fn changes_image_pin(state: &State, spec: &wharf_proto::v1::StackSpec) -> bool {
-    state.level() >= Level::PINNED_IMAGES
-        && state.services_of(&spec.name).any(|service| {
-            let wanted = spec.services.get(&*service.name.service);
-            wanted.is_some_and(|wanted| wanted.pinned != service.spec.rollback_hints.is_pinned)
-        })
+    state.services_of(&spec.name).any(|service| {
+        let wanted = spec.services.get(&*service.name.service);
+        wanted.is_some_and(|wanted| wanted.pinned != service.spec.rollback_hints.is_pinned)
+    })
 }
 
 /// Returns whether a commit adds or removes a `failure_action` that equals the default, which its fingerprint

@@ -31,7 +31,6 @@ use wharf_cluster::{
     command::Command,
     directories::{CopiedVolumes, list_companions, select_copied_volumes},
     ids::NodeId,
-    level::Level,
     model::{BackupPolicy, RUN_STACK, Volume},
     state::State,
     trust::choose_trusted_nodes,
@@ -241,7 +240,7 @@ async fn authorize_job(
         if !request.node.is_empty() {
             copied.names.append(&mut copied.unwritten);
         }
-        if copied.names != request.names || !copied.in_place.is_empty() {
+        if copied.names != request.names {
             message = Some(describe_selection(&copied));
             request.names = copied.names;
             decision = check_job(call, request);
@@ -322,14 +321,13 @@ fn check_operation(
 }
 
 /// Returns a message with the volumes that are copied, and a note about those that are left out.
-fn describe_selection(CopiedVolumes { names, unwritten, in_place }: &CopiedVolumes) -> VolumeJobProgress {
-    let omissions = [
-        (unwritten, "containers have only written to the volumes within"),
-        (in_place, "a directory that is used in place cannot be copied"),
-    ];
-    let notes = omissions.iter().filter(|(names, _)| !names.is_empty());
-    let notes = notes.map(|(names, reason)| format!("leaving out {}: {reason}", names.join(", ")));
-    VolumeJobProgress { note: Vec::from_iter(notes).join("; "), volumes: names.clone(), ..Default::default() }
+fn describe_selection(CopiedVolumes { names, unwritten }: &CopiedVolumes) -> VolumeJobProgress {
+    let note = if unwritten.is_empty() {
+        String::new()
+    } else {
+        format!("leaving out {}: containers have only written to the volumes within", unwritten.join(", "))
+    };
+    VolumeJobProgress { note, volumes: names.clone(), ..Default::default() }
 }
 
 /// Fails if a restore would put a directory on another node than the volumes around or within it.
@@ -439,11 +437,12 @@ fn find_volumes(
     let state = call.published.state();
     let requested_node = match &request.what {
         _ if request.node.is_empty() => None,
-        Some(What::RestoreSnapshot(_)) if state.level() >= Level::VOLUME_COPIES => {
-            Some(find_node(call, &request.node)?)
-        }
         Some(
-            What::ListBackups(_) | What::RestoreBackup(_) | What::ListSnapshots(_) | What::RemoveSnapshot(_),
+            What::RestoreSnapshot(_)
+            | What::ListBackups(_)
+            | What::RestoreBackup(_)
+            | What::ListSnapshots(_)
+            | What::RemoveSnapshot(_),
         ) => Some(find_node(call, &request.node)?),
         _ => {
             return Err(Status::invalid_argument(

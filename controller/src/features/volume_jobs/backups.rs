@@ -18,7 +18,6 @@ use super::{
     repositories::{self, Access},
     sharing::{read_last_warning, warn_if_same_disk, warn_if_unshared},
 };
-use crate::core::legacy::LevelNeed;
 use wharf_cluster::{
     backup::{DueBackup, add_saved_together, describe_pause, find_due_backups},
     command::Command,
@@ -91,7 +90,6 @@ async fn create(
     due: Option<Timestamp>,
     choose_access: ChooseAccess,
 ) -> Result<()> {
-    LevelNeed::Backups.check(&job.core.published.state())?;
     // Retention also deletes in the repositories of former names.
     let former = Vec::from_iter(volumes.iter().flat_map(|volume| former_names::list(job, volume)));
     let resources = volumes.iter().chain(&former).flat_map(JobVolume::list_resources).collect();

@@ -24,11 +24,7 @@ use super::{
     agent_job::{AgentJob, find_step_failure},
     locks::{Resource, ResourceGuard},
 };
-use crate::{
-    core::{Core, legacy::ignore_unsupported},
-    features::scaling::Lease,
-    leader::dispatcher::Sessions,
-};
+use crate::{core::Core, features::scaling::Lease, leader::dispatcher::Sessions};
 use wharf_cluster::{
     access::Rights,
     backup::{
@@ -281,7 +277,7 @@ impl Job {
         };
         let work = (!services.is_empty()).then(|| Arc::new(UnfinishedWork::Commands(services)));
         let command = Command::RecordUnfinishedWork { volumes: vec![(volume.to_owned(), work)] };
-        ignore_unsupported(self.core.proposer.propose_with_retry(command).await)?;
+        self.core.proposer.propose_with_retry(command).await?;
         Ok(())
     }
 

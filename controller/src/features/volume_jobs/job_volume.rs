@@ -8,7 +8,7 @@ use std::sync::Arc;
 use anyhow::{Context, Result, anyhow, bail};
 
 use super::{locks::Resource, repositories::Access};
-use crate::core::{Core, legacy::LevelNeed};
+use crate::core::Core;
 use wharf_cluster::{
     access::{Rights, Subject, check_backup_policy},
     backup::{
@@ -56,15 +56,6 @@ pub(crate) struct JobVolume {
     pub(crate) former_stack: Option<Arc<str>>,
 }
 
-/// Checks that the cluster's feature level allows copies of a volume that can be copied.
-fn check_copy_level(state: &State, volume: &Volume) -> Result<(), LevelNeed> {
-    if volume.spec.is_directory() {
-        Ok(())
-    } else {
-        LevelNeed::NodePathCopies(volume.name.to_string()).check(state)
-    }
-}
-
 impl JobVolume {
     /// Returns a volume with its own settings, or the reason why it cannot be copied.
     pub(crate) fn find(state: &State, volume: &Volume) -> Result<Self> {
@@ -86,7 +77,6 @@ impl JobVolume {
                 "volume {name} has a driver or driver_opts: use the tools of the storage that has its data"
             );
         }
-        check_copy_level(state, volume)?;
         let nodes: Vec<NodeId> = volume.data.list_homes().collect();
         let restore = advise_restore(volume).map(|advice| advice + "; ").unwrap_or_default();
         let reason = match nodes[..] {
@@ -108,7 +98,6 @@ impl JobVolume {
         if volume.removing || !volume.spec.can_be_copied() || volume.data.is_on(node) {
             return JobVolume::find(state, volume);
         }
-        check_copy_level(state, volume)?;
         Ok(JobVolume { is_elsewhere: true, ..JobVolume::new(state, volume, node) })
     }
 

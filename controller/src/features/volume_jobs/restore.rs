@@ -33,13 +33,11 @@ use super::{
     repositories::{self, Access},
     snapshots, standbys,
 };
-use crate::core::legacy::{LevelNeed, ignore_unsupported};
 use wharf_cluster::{
     access::Action,
     backup::{RESTORE_SNAPSHOT_DAYS, RESTORE_SNAPSHOTS, has_other_writer, list_cluster_names},
     command::Command,
     handlers::derive_events,
-    level::Level,
     model::{UnfinishedRestore, UnfinishedWork},
     state::State,
 };
@@ -92,9 +90,7 @@ pub(super) async fn restore(job: &Job, volumes: &[JobVolume], origin: Origin<'_>
     let snapshot = name_previous_data(job).await;
     let mut prepared = prepare(job, volumes, origin, &snapshot).await.context("nothing was restored")?;
     let is_backup = matches!(origin, Origin::Backup(_));
-    if can_be_continued(job) {
-        record_restore(job, &mut prepared, &snapshot, is_backup).await?;
-    }
+    record_restore(job, &mut prepared, &snapshot, is_backup).await?;
     finish(job, volumes, prepared, &snapshot, is_backup).await
 }
 
@@ -108,11 +104,6 @@ async fn name_previous_data(job: &Job) -> String {
         }
         tokio::time::sleep(Duration::from_millis(1001 - now % 1000)).await;
     }
-}
-
-/// Returns whether a later job could finish a restore.
-fn can_be_continued(job: &Job) -> bool {
-    job.core.published.state().level() >= Level::UNFINISHED_VOLUME_JOBS
 }
 
 /// Returns how often the cluster's state was restored from a backup.
@@ -183,7 +174,7 @@ pub(super) async fn finish(
     if is_backup || volumes.iter().any(|volume| volume.is_switched || had_lost_store(job, volume)) {
         for volume in volumes {
             let accepted = job.core.proposer.propose_with_retry(volume.create_acceptance()).await;
-            ignore_unsupported(accepted).map_err(|error| {
+            accepted.map_err(|error| {
                 anyhow!(
                     "the data of {} is on {}, but the cluster has not recorded that ({error}); try again",
                     volume.name,
@@ -300,9 +291,6 @@ fn check_node_paths(job: &Job, agents: &[OpenVolume<'_>]) -> Result<()> {
     for OpenVolume { volume, .. } in agents {
         let Some(known) = state.volume(&volume.name) else { continue };
         let Some(path) = known.spec.find_node_path() else { continue };
-        if !can_be_continued(job) {
-            bail!("volume {} cannot be restored at this feature level: upgrade all controllers", volume.name);
-        }
         if has_other_writer(&state, known, volume.node, &restored) {
             if known.backups.is_stand_in {
                 bail!(
@@ -324,10 +312,10 @@ fn check_node_paths(job: &Job, agents: &[OpenVolume<'_>]) -> Result<()> {
 /// a dry run of the command that assigns it.
 fn check_new_nodes(job: &Job, volumes: &[JobVolume]) -> Result<()> {
     let state = job.core.published.state();
-    volumes.iter().filter(|volume| volume.is_elsewhere).try_for_each(|volume| {
-        LevelNeed::RestoreOnNode.check(&state)?;
-        Ok(derive_events(&state, &volume.create_acceptance()).map(drop)?)
-    })
+    volumes
+        .iter()
+        .filter(|volume| volume.is_elsewhere)
+        .try_for_each(|volume| Ok(derive_events(&state, &volume.create_acceptance()).map(drop)?))
 }
 
 /// Gives volumes their previous data again, and returns the result for the end of a message. The first

@@ -8,7 +8,7 @@ use tonic::Status;
 use super::RunningJobs;
 use crate::{
     access::{Call, ResponseStream, audit},
-    core::{legacy::LevelNeed, propose::parse_request_id},
+    core::propose::parse_request_id,
     features::volume_jobs::{Job, StateWork},
     leader::dispatcher::require_sessions,
 };
@@ -45,7 +45,6 @@ pub(crate) async fn start_job(
     let sessions = require_sessions(core)?;
     let request_id = parse_request_id(&request.request_id)?;
     let state = core.published.state();
-    LevelNeed::ClusterRepository.check(&state)?;
     let choice = request.default_backups.map(|choice| convert_choice(call, choice)).transpose()?;
     // `location` is the address of a new repository, for the audit log.
     let (work, location) = match request.what {
@@ -82,7 +81,6 @@ pub(crate) async fn start_job(
 }
 
 fn convert_choice(call: &Call, choice: v1::DefaultBackups) -> Result<DefaultBackups, Status> {
-    LevelNeed::DefaultBackups.check(&call.core.published.state())?;
     let policy =
         BackupPolicy::try_from(v1::BackupPolicy { schedule: choice.schedule, ..Default::default() })?;
     let since = call.core.proposer.now();

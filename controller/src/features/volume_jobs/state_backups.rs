@@ -109,7 +109,6 @@ async fn set_repository(
     repository.node = job.core.published.state().cluster_repository().and_then(|previous| previous.node);
     repository.default_backups =
         choose_default_backups(&job.core.published.state(), choice, job.core.proposer.now());
-    repository.lower_to(job.core.published.state().level());
     let stored = store(job, Arc::new(repository.clone()), Access::Create).await;
     let (result, node) =
         stored.context("the cluster's settings were not changed, because the first backup has failed")?;

@@ -29,7 +29,6 @@
 //! * `proxies`: routes and certificates for the proxies of nodes
 //! * `floating_address`: the nodes that may have this address
 //! * `pushes`: images that a node pushes for a request
-//! * `legacy`: what agents are not told at an older feature level
 //!
 //! States of nodes:
 //! * `failure_detector`: finds silent nodes by their `deadlines`; `mass_loss`: what happens if many are
@@ -62,7 +61,6 @@ mod floating_address;
 mod image_volumes;
 mod kept_addresses;
 mod late_nodes;
-mod legacy;
 mod mass_loss;
 mod message_rules;
 mod messages;
@@ -244,7 +242,6 @@ impl DispatcherState {
         // Moves and holds of volumes have ended with the previous leader, so queue the commands that record
         // that.
         let mut node_updates = NodeUpdates::default();
-        node_updates.set_level(state.level());
         node_updates.end_interrupted_jobs(state);
         let networks = NetworkIndex::from_state(state, BTreeSet::new());
         DispatcherState {
@@ -401,10 +398,6 @@ impl DispatcherState {
             proposals.push(Proposal { kind: ProposalKind::Nodes, commands });
         }
         while let Some(mut reports) = self.reports.take_batch() {
-            for report in &mut reports {
-                // Removes the fields that the cluster's feature level does not support.
-                report.lower_to(state.level());
-            }
             reports::remove_known(state, &mut reports);
             // Messages without new reports need no proposal, only an acknowledgement.
             if reports.is_empty() {

@@ -37,8 +37,10 @@ pub(super) struct Snapshots {
     /// True while a snapshot of the current state is being created.
     building: bool,
     /// True if a snapshot is due regardless of the number of changes: raft-rs wants to send one that does not
-    /// exist, the stored one is corrupt, or the last attempt to create one failed.
+    /// exist, the stored one is corrupt, the last attempt to create one failed, or the state machine asks.
     is_requested: bool,
+    /// Index before which the state machine wants no entry kept.
+    obsolete_before: u64,
     /// Tick before which no snapshot is created, after a failed attempt.
     retry_at: u64,
     /// Received snapshots that raft-rs has not accepted yet.
@@ -106,6 +108,10 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
     pub(super) fn start_snapshot(&mut self) {
         if self.raw.store().take_snapshot_wanted() {
             self.snapshots.is_requested = true;
+        }
+        if self.machine.take_compaction_request() {
+            self.snapshots.is_requested = true;
+            self.snapshots.obsolete_before = self.applied + 1;
         }
         let is_due = self.snapshots.is_requested || self.has_enough_changes_for_snapshot();
         // The stored snapshot may already contain everything that was applied.
@@ -175,6 +181,7 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
         // most `tail_entries`, and at most as many entries of average size as fit into `tail_bytes`.
         let fitting_entries = policy.tail_bytes.checked_div(self.snapshots.entry_bytes).unwrap_or(u64::MAX);
         let keep_from = (record.index + 1).saturating_sub(fitting_entries.min(policy.tail_entries));
+        let keep_from = keep_from.max(self.snapshots.obsolete_before.min(record.index + 1));
         let compact = self.raw.mut_store().compact(record.clone(), keep_from);
         let batch =
             crate::raft::storage::Batch { snapshot: Some(record), compact, ..self.raw.store().batch() };

@@ -49,7 +49,7 @@ struct Group {
 
 /// Returns the checks that have to start.
 #[must_use]
-pub(super) fn find_due_checks(state: &State, now: Timestamp) -> Vec<DueCheck> {
+pub fn find_due_checks(state: &State, now: Timestamp) -> Vec<DueCheck> {
     let mut groups: BTreeMap<GroupKey<'_>, Group> = BTreeMap::new();
     for volume in state.volumes() {
         let Some(key) = find_group_key(state, volume) else { continue };

@@ -8,7 +8,7 @@
 use super::{
     check_path_permit,
     host_paths::list_path_writers,
-    legacy::{covers_unwritten_paths, list_path_homes},
+    older_backups::{covers_unwritten_paths, list_path_homes},
 };
 use crate::{
     access::{find_volume_owner, is_permitted, to_backup_privilege},

@@ -6,7 +6,7 @@
 
 use super::{
     Coverage, Omission, assess_coverage, find_backup_policy,
-    legacy::{covers_unwritten_paths, list_path_homes},
+    older_backups::{covers_unwritten_paths, list_path_homes},
 };
 use crate::{
     access::{Privilege, is_permitted, to_backup_privilege},

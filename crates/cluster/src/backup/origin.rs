@@ -1,7 +1,7 @@
 //! Finds out to whom a backup belongs. Clusters and stacks can share a repository, and the name of a volume
 //! can be used again.
 
-use super::legacy;
+use super::older_backups;
 use crate::{
     access::{Action, Rights, has_other_users},
     ids::{Timestamp, VolumeId},
@@ -113,7 +113,7 @@ impl StoredBackup {
     pub fn is_of(&self, state: &State, volume: &Volume, name: &str) -> bool {
         let is_same = match self.volume {
             Some(id) => volume.id == Some(id),
-            None => legacy::is_backup_of(self, volume, name),
+            None => older_backups::is_backup_of(self, volume, name),
         };
         is_same && list_cluster_names(state).contains(&self.cluster)
     }
@@ -140,7 +140,7 @@ impl StoredBackup {
     pub fn is_allowed(&self, state: &State, rights: &Rights, action: Action, name: &str) -> bool {
         rights.is_admin()
             || match self.find_owner(state) {
-                "" => legacy::is_backup_allowed(rights, action, name),
+                "" => older_backups::is_backup_allowed(rights, action, name),
                 owner => rights.allows(action, owner),
             }
     }

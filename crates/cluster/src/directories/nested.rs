@@ -4,7 +4,6 @@
 
 use super::{find_inner_path, has_data, list_outer_paths};
 use crate::{
-    level::Level,
     model::{Volume, find_volume_owner},
     state::State,
 };
@@ -18,9 +17,6 @@ pub struct CopiedVolumes {
     /// Requested directories that are not copied, because nothing has written to them. Only the volumes
     /// within them have data.
     pub unwritten: Vec<String>,
-    /// Inner volumes that mount an existing directory of a node in place, if the cluster's feature level does
-    /// not allow to copy them.
-    pub in_place: Vec<String>,
 }
 
 /// Returns whether both volumes are directories, and the path of `inner` equals the path of `outer` or lies
@@ -100,23 +96,14 @@ pub fn select_copied_volumes(state: &State, requested: &[String]) -> CopiedVolum
     for name in requested {
         let volume = state.volume(name);
         let inner = volume.map(|volume| list_inner_volumes(state, volume)).unwrap_or_default();
-        // A volume with an origin mounts an existing directory of that node in place.
-        let is_in_place =
-            |volume: &Volume| volume.find_origin().is_some() && state.level() < Level::NODE_PATH_BACKUPS;
-        let has_copyable_inner = inner.iter().any(|inner| !is_in_place(inner));
-        let has_data_only_inside =
-            has_copyable_inner && !volume.is_some_and(|volume| has_data(state, volume));
+        let has_data_only_inside = !inner.is_empty() && !volume.is_some_and(|volume| has_data(state, volume));
         if has_data_only_inside {
             selected.unwritten.push(name.clone());
         } else {
             selected.names.push(name.clone());
         }
         for inner in inner.iter().filter(|inner| !requested.iter().any(|name| *name == *inner.name)) {
-            if is_in_place(inner) {
-                selected.in_place.push(inner.name.to_string());
-            } else {
-                added.push(inner.name.to_string());
-            }
+            added.push(inner.name.to_string());
         }
     }
     added.sort();

@@ -340,16 +340,6 @@ impl ServiceSpec {
 
     /// Removes settings that controllers of `level` do not support, if the service works without them.
     pub fn lower_to(&mut self, level: Level) {
-        if level < Level::APPARMOR_PROFILES {
-            // Agents are upgraded after the controllers, so they are older too. Such agents apply no AppArmor
-            // profile, which is what `unconfined` asks for.
-            let apparmor = &mut self.template.container.isolation.apparmor;
-            if apparmor.as_deref() == Some(super::APPARMOR_UNCONFINED) {
-                *apparmor = None;
-            }
-        }
-        self.template.container.joins_ingress &= level >= Level::ROUTES;
-        self.rollback_hints.skips_point &= level >= Level::RESTORE_POINTS;
         if level < Level::CONTAINER_IMAGE_NAMES
             && let Some(lifecycle) = &mut self.template.container.lifecycle
         {
@@ -358,18 +348,14 @@ impl ServiceSpec {
         if level < Level::DEFAULT_RESTARTS {
             self.restart_origin = super::RestartOrigin::Unknown;
         }
-        if level < Level::PINNED_IMAGES {
-            self.rollback_hints.is_pinned = false;
-        }
-        if level < Level::BUILD_BASES {
-            self.rollback_hints.base_image.clear();
-        }
-        if level < Level::RELEASES {
-            self.rollback_hints = super::RollbackHints::default();
-        }
-        if level < Level::DEFAULT_MONITOR_FLAG {
-            self.update.chose_default_monitor = false;
-            self.rollback.chose_default_monitor = false;
+    }
+}
+
+impl StackSpec {
+    /// Removes settings that controllers of `level` do not support, if the stack works without them.
+    pub fn lower_to(&mut self, level: Level) {
+        for service in self.services.values_mut() {
+            service.lower_to(level);
         }
     }
 }

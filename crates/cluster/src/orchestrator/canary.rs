@@ -43,7 +43,7 @@ pub(super) fn reconcile(context: &Context<'_>, slots: &[SlotTasks<'_>], changes:
     if !context.is_paused()
         && let Some(message) = find_failure(context, &slots, rollout.started)
     {
-        (context.steps.handle_failure)(context, &message, changes);
+        rollout::handle_failure(context, &message, changes);
         return;
     }
     let writes_data = service.writes_data(service.template_version);

@@ -5,12 +5,11 @@
 //! `must_leave_node` says that a task has to move eventually, and `cannot_stay` that it has to give up its
 //! slot now.
 
-use super::{Limits, first_writes, last_good::LastGood, legacy::Steps, reconciliation::Start};
+use super::{Limits, first_writes, last_good::LastGood, reconciliation::Start};
 use crate::{
     current_tasks::CurrentTasks,
     feasibility::{Candidate, check_placement_rules},
     ids::{NodeId, Timestamp},
-    level::Level,
     model::{
         DesiredState, Mode, Node, NodeState, RolloutState, Service, Slot, StopReason, Task, TaskTemplate,
         UpdateConfig,
@@ -31,7 +30,6 @@ pub(super) struct Context<'a> {
     pub(super) current: CurrentTasks<'a>,
     pub(super) now: Timestamp,
     pub(super) limits: &'a Limits,
-    pub(super) steps: Steps,
     /// True if no node matches the update of a global service.
     pub(super) lacks_matching_node: bool,
     /// Found when the first slot needs it, because that plans a rollback.
@@ -73,7 +71,6 @@ impl<'a> Context<'a> {
             current: CurrentTasks::new(state, service),
             now,
             limits,
-            steps: Steps::select(state.level()),
             lacks_matching_node: lacks_matching_node(state, service),
             last_good: OnceCell::new(),
             is_swapping_data: OnceCell::new(),
@@ -146,9 +143,7 @@ impl<'a> Context<'a> {
             Some(rollout) => matches!(rollout.state, RolloutState::Completed | RolloutState::RolledBack),
         };
         // A version that a rollback has given up must not get another chance to convert the data.
-        let is_given_up = self.service.is_rolling_back()
-            && self.service.writes_data(version)
-            && self.state.level() >= Level::RELEASES;
+        let is_given_up = self.service.is_rolling_back() && self.service.writes_data(version);
         // After a stop, nothing serves that a gradual update could protect, and the old version must not run
         // once more: the data may have changed meanwhile.
         let is_due = previous.stop_reason == Some(StopReason::ServiceStopped)
@@ -298,13 +293,9 @@ impl<'a> Context<'a> {
 
     /// Returns whether misplaced tasks keep running for now. The tasks of a replicated job run until they
     /// complete, and the tasks of a replicated service run until the rollout has found new nodes. They cannot
-    /// wait in two cases:
-    ///
-    /// * The rollout is paused, and so would never replace them.
-    /// * Below feature level 4, the state machine accepts no second task of the same template in a slot.
+    /// wait if the rollout is paused, and so would never replace them.
     fn keeps_misplaced_tasks(&self) -> bool {
         matches!(self.service.spec.mode, Mode::Replicated { .. } | Mode::ReplicatedJob { .. })
-            && self.state.level() >= Level::MISPLACED_TASK_HANDOVER
             && !self.is_paused()
     }
 

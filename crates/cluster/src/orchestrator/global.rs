@@ -7,6 +7,7 @@ use super::{
     reconciliation::ReconciliationBuilder,
     restart::{self, SlotResult},
     rollout::{self, ReconciledSlot},
+    stop_order,
 };
 use crate::{
     feasibility::{Candidate, check_eligibility, check_placement_rules},
@@ -118,7 +119,7 @@ pub(super) fn reconcile_node(
         } else if is_wanted_on(context, node) && !context.must_leave_node(task) {
             // The node is not drained, and no placement rule drives the task away.
             keeps_task = true;
-        } else if let Some(delay) = (context.steps.find_drain_delay)(context, task) {
+        } else if let Some(delay) = stop_order::find_drain_delay(context, task) {
             // The node is drained, but the tasks that depend on this one stop first.
             delay.reconcile_afterwards(context, changes);
             keeps_task = true;

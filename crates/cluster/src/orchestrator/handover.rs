@@ -25,7 +25,6 @@ use super::{
     rollout::can_take_over,
 };
 use crate::{
-    level::Level,
     model::{DesiredState, Mode, Task, TaskState},
     planted_bugs::{self, Bug},
 };
@@ -187,9 +186,7 @@ pub(super) fn awaits_successor(context: &Context<'_>, task: &Task) -> bool {
     let Some(node) = task.node.and_then(|node| state.node(node)) else { return false };
     // Unless it is paused, the rollout replaces the tasks that are only misplaced.
     let has_to_leave = node.must_release_tasks() || (context.is_paused() && context.cannot_stay(task));
-    // Below feature level 5, the state machine accepts no second task of the same template in a slot.
-    let is_supported = state.level() >= Level::DRAIN_HANDOVER
-        && matches!(context.service.spec.mode, Mode::Replicated { .. });
+    let is_supported = matches!(context.service.spec.mode, Mode::Replicated { .. });
     if !has_to_leave || !is_supported || !replacement::is_serving(context, task) {
         return false;
     }

@@ -43,7 +43,7 @@ impl LastGood {
         let is_usable = version != service.template_version
             && !has_failed_from_start(state, service)
             && has_objects(state, &template)
-            && (context.steps.may_return)(state, service, version);
+            && may_return(state, service, version);
         is_usable.then(|| LastGood { version, template, used_data: list_used_data(context, version) })
     }
 
@@ -128,7 +128,7 @@ fn has_objects(state: &State, template: &TaskTemplate) -> bool {
 }
 
 /// Returns whether the cluster would accept a rollback to `version` from those who have made the update.
-pub(super) fn may_return(state: &State, service: &Service, version: u64) -> bool {
+fn may_return(state: &State, service: &Service, version: u64) -> bool {
     let Ok(rollback) = plan_service_undo(state, &service.name, Some(version)) else { return false };
     let command = Command::RollBack { rollback: Box::new(rollback) };
     let stack = &*service.name.stack;

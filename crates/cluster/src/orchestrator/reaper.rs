@@ -110,7 +110,7 @@ fn wait_for_naming(context: &Context<'_>, task: &Task, changes: &mut Reconciliat
 /// tasks left.
 pub(super) fn remove_service(context: &Context<'_>, changes: &mut ReconciliationBuilder) {
     let mut has_tasks = false;
-    let delay = (context.steps.find_removal_delay)(context);
+    let delay = stop_order::find_removal_delay(context);
     if let Some(delay) = delay {
         delay.reconcile_afterwards(context, changes);
     }

@@ -11,6 +11,7 @@ use super::{
     context::{Context, SlotTasks},
     first_writes, handover, lost_tasks, node_trouble,
     reconciliation::{ReconciliationBuilder, Start},
+    stop_order,
 };
 use crate::{
     ids::{NodeId, Timestamp},
@@ -47,7 +48,7 @@ pub(super) fn reconcile_slot(
     let must_leave = |task: &Task| context.cannot_stay(task) || node_trouble::is_stuck(context, task);
     let (leaving, remaining): (Vec<_>, Vec<_>) = slot.wanted().partition(|task| must_leave(task));
     // On a drained node, tasks that depend on these stop first.
-    if let Some(delay) = leaving.iter().find_map(|task| (context.steps.find_drain_delay)(context, task)) {
+    if let Some(delay) = leaving.iter().find_map(|task| stop_order::find_drain_delay(context, task)) {
         delay.reconcile_afterwards(context, changes);
         return SlotResult::Replacing;
     }

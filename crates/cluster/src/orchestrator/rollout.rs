@@ -76,14 +76,14 @@ pub(super) fn continue_rollout(
     }
     if context.is_paused() {
         if has_all_tasks {
-            (context.steps.complete_repaired_rollout)(context, slots, changes);
+            complete_repaired_rollout(context, slots, changes);
         }
         return;
     }
     let active = context.service.rollout.as_ref().filter(|rollout| rollout.state.is_active());
     if active.is_some()
         && let Some(message) = progress::find_failure(context, slots)
-        && (context.steps.handle_failure)(context, &message, changes)
+        && handle_failure(context, &message, changes)
     {
         return;
     }
@@ -207,7 +207,7 @@ fn start_outdated_slots(
             changes.reconcile_at(context.service.id, context.now);
             break;
         }
-        (context.steps.start_replacement)(context, next.slot, changes);
+        start_replacement(context, next.slot, changes);
     }
 }
 
@@ -341,11 +341,7 @@ fn keep_most_advanced<'a>(
 
 /// Creates the task that moves a slot to the new template. The most advanced existing task continues until
 /// the new one can take over.
-pub(super) fn start_replacement(
-    context: &Context<'_>,
-    slot: &SlotTasks<'_>,
-    changes: &mut ReconciliationBuilder,
-) {
+fn start_replacement(context: &Context<'_>, slot: &SlotTasks<'_>, changes: &mut ReconciliationBuilder) {
     let service = context.service;
     let old = keep_most_advanced(context, slot.wanted().collect(), changes);
     // With start-first, the new task waits only for tasks of a removed service with the same name. Otherwise
@@ -413,7 +409,7 @@ pub(super) fn handle_failure(
 
 /// Completes a paused rollout once every slot has run the new template for the `monitor` time since the
 /// pause, for example because somebody has repaired the data. While an old task remains, a user decides.
-pub(super) fn complete_repaired_rollout(
+fn complete_repaired_rollout(
     context: &Context<'_>,
     slots: &[ReconciledSlot<'_>],
     changes: &mut ReconciliationBuilder,

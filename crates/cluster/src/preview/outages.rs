@@ -42,7 +42,7 @@ pub enum OutageCause {
 /// When the node does not exist, or another command of the simulation is rejected.
 pub fn list_outages(state: &State, node: NodeId) -> Result<Vec<Outage>, Rejection> {
     let mut copy = state.clone();
-    let drain = Command::DrainNode { node }.lower_to(state.level());
+    let drain = Command::DrainNode { node };
     execute(&mut copy, state.now(), drain)?;
     let services: BTreeSet<ServiceId> = state.list_live_tasks(node).map(|task| task.service).collect();
     let is_leaving = |task: &Task| {

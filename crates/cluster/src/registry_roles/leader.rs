@@ -21,7 +21,6 @@ use std::{
 
 use super::lineage::{MAX_EPOCH_STEP, count_contained_writes, fork, has_diverged, is_copy, start_lineage};
 use crate::{
-    level::Level,
     model::{RegistryReplica, RegistryRoles, ReplicaReport},
     state::State,
 };
@@ -48,8 +47,6 @@ pub struct RegistryFacts<'a> {
     pub roles: Option<&'a RegistryRoles>,
     /// True if replicas may know later roles than the state.
     pub may_adopt: bool,
-    /// True if the feature level allows roles with guards.
-    pub has_guards: bool,
 }
 
 impl<'a> RegistryFacts<'a> {
@@ -57,14 +54,12 @@ impl<'a> RegistryFacts<'a> {
     #[must_use]
     pub fn read(state: &'a State, host: &'a str) -> Self {
         let roles = state.registry(host).and_then(|registry| registry.roles.as_ref());
-        let has_guards = state.level() >= Level::REGISTRY_GUARDS;
         let may_be_outdated = match roles.filter(|roles| roles.is_replicated) {
             Some(roles) => roles.guards.may_be_outdated,
             // The backup may be older than the first standby, so it is unknown which replicas have to report.
             None => state.is_silent(),
         };
-        // Without guards, the state does not show a recovery.
-        RegistryFacts { host, roles, may_adopt: may_be_outdated || !has_guards, has_guards }
+        RegistryFacts { host, roles, may_adopt: may_be_outdated }
     }
 }
 
@@ -102,11 +97,7 @@ impl ReplicaReports {
     /// may report about its address.
     pub fn decide(&mut self, facts: RegistryFacts<'_>, report: &ReplicaReport, now: Duration) -> Decision {
         let decision = self.choose_roles(facts, report, now);
-        if facts.has_guards {
-            record_identity(decision, facts.roles, report)
-        } else {
-            remove_guards(decision, facts.roles)
-        }
+        record_identity(decision, facts.roles, report)
     }
 
     fn choose_roles(&mut self, facts: RegistryFacts<'_>, report: &ReplicaReport, now: Duration) -> Decision {
@@ -433,21 +424,6 @@ fn record_identity(decision: Decision, current: Option<&RegistryRoles>, report: 
     }
     next.guards.identities.insert(report.replica.address.clone(), report.identity.clone());
     if decision == Decision::Keep { change(next) } else { Decision::Change(next) }
-}
-
-/// Converts a decision for a feature level without guards. That level cannot record a fork, so the lineage
-/// goes on.
-fn remove_guards(decision: Decision, current: Option<&RegistryRoles>) -> Decision {
-    match decision {
-        Decision::Adopt(roles) => Decision::Adopt(roles.without_guards()),
-        Decision::Change(mut roles) => {
-            if let Some(current) = current.filter(|_| !roles.guards.ancestors.is_empty()) {
-                roles.lineage.clone_from(&current.lineage);
-            }
-            Decision::Change(roles.without_guards())
-        }
-        Decision::Keep | Decision::Wait => decision,
-    }
 }
 
 /// Returns the decision to commit `roles` with the next version.

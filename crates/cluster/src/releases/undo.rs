@@ -20,7 +20,7 @@ use std::collections::BTreeSet;
 ///
 /// # Errors
 /// When the service cannot return.
-pub(super) fn create_undo(state: &State, name: &ServiceName, to: Option<u64>) -> Result<Command, Rejection> {
+pub fn create_undo(state: &State, name: &ServiceName, to: Option<u64>) -> Result<Command, Rejection> {
     let rollback = plan_service_undo(state, name, to)?;
     check_service_undo(state, &rollback)?;
     Ok(Command::RollBack { rollback: Box::new(rollback) })
@@ -51,7 +51,7 @@ pub fn check_service_undo(state: &State, rollback: &Rollback) -> Result<(), Reje
 /// Plans the undo of a service that the cluster has already rolled back, as in `wharf apply || wharf rollout
 /// undo SERVICE`. It changes nothing, and only accepts that rollback. Returns `None` for any other service.
 #[must_use]
-pub(super) fn plan_acceptance(state: &State, name: &ServiceName) -> Option<Rollback> {
+pub fn plan_acceptance(state: &State, name: &ServiceName) -> Option<Rollback> {
     let service = state.service_named(name)?;
     if service.is_paused() || !service.rollout.as_ref().is_some_and(Rollout::is_automatic_rollback) {
         return None;
@@ -64,7 +64,7 @@ pub(super) fn plan_acceptance(state: &State, name: &ServiceName) -> Option<Rollb
 /// Like [`plan_acceptance`], for a stack whose last change is a rollback that has not failed. Returns the
 /// number of that release, too. Clients repeat it as `to`.
 #[must_use]
-pub(super) fn plan_stack_acceptance(state: &State, name: &str, to: Option<u64>) -> Option<(u64, Rollback)> {
+pub fn plan_stack_acceptance(state: &State, name: &str, to: Option<u64>) -> Option<(u64, Rollback)> {
     let stack = state.stack(name)?;
     let last = stack.releases.iter().rfind(|last| last.origin != ReleaseOrigin::Restart)?;
     let is_rolled_back = last.origin == ReleaseOrigin::Rollback
@@ -101,11 +101,7 @@ fn find_stack<'a>(state: &'a State, name: &str) -> Result<&'a Stack, Rejection> 
 ///
 /// # Errors
 /// When there is no such release, or the stack cannot return to it.
-pub(super) fn plan_stack_undo(
-    state: &State,
-    name: &str,
-    to: Option<u64>,
-) -> Result<(u64, Rollback), Rejection> {
+pub fn plan_stack_undo(state: &State, name: &str, to: Option<u64>) -> Result<(u64, Rollback), Rejection> {
     let stack = find_stack(state, name)?;
     let command = format!("wharf rollout history {name}");
     let candidates = match to {
@@ -161,11 +157,7 @@ pub(super) fn plan_stack_undo(
 ///
 /// # Errors
 /// When there is no such version, or the service cannot return to it.
-pub(super) fn plan_service_undo(
-    state: &State,
-    name: &ServiceName,
-    to: Option<u64>,
-) -> Result<Rollback, Rejection> {
+pub fn plan_service_undo(state: &State, name: &ServiceName, to: Option<u64>) -> Result<Rollback, Rejection> {
     let service = state.service_named(name).ok_or_else(|| Rejection::missing("service", name))?;
     crate::handlers::check_not_a_run(service)?;
     let stack = find_stack(state, &name.stack)?;

@@ -9,13 +9,13 @@
 
 use super::joint_rollback::{choose_rollback_version, plan_joint_rollback};
 use crate::{
-    access::{Action, Refusal, Rights, User, is_route_label, limit_routes},
+    access::{Action, Refusal, User, is_route_label, limit_routes},
     audit::entry_for_service,
     command::Command,
     directories::mount_current_volumes,
     event::{Event, NewRollout},
     handlers::{
-        check_command, derive_events, networks,
+        derive_events, networks,
         releases::recording::record_release,
         rules::{EventsResult, Handler, Rules},
         services::{choose_template_version, derive_rollout_state, find_service, update_stack_versions},
@@ -268,18 +268,6 @@ fn list_skipped_runs(after: &State, events: &[Event]) -> Vec<Event> {
         _ => None,
     });
     jobs.map(|job| Event::RunSkipped { id: job.id }).collect()
-}
-
-/// Checks that the author of a failed update could have rolled back by hand. Otherwise, a user could restore
-/// an admin's privileged template by making an update fail. Specs of admins always pass.
-pub(crate) fn check_automatic_rollback(state: &State, service: &Service, to: u64) -> Result<(), Refusal> {
-    let author = &service.spec.author;
-    if author.is_admin() {
-        return Ok(());
-    }
-    let to = choose_rollback_version(state, service, to);
-    let command = Command::UndoRollout { service: service.name.clone(), to: Some(to) };
-    check_command(state, &Rights::of_author(author), &command)
 }
 
 impl User<'_> {

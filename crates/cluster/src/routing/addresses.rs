@@ -7,7 +7,7 @@
 //! Each record carries a *mark*, the id of the cluster that has made it, so ownership is stored in the zone
 //! and not in a leader. Records without this mark are only replaced if an admin asks for a *takeover*.
 
-use super::{Routing, legacy::lower_hosts};
+use super::Routing;
 use crate::{
     access::{Action, Rights, has_limited_routes, is_public},
     ids::{NodeId, Timestamp},
@@ -145,7 +145,6 @@ pub fn list_managed_hosts(state: &State, routing: &Routing) -> Vec<ManagedHost> 
         })
         .collect();
     mark_excess(state, routing, &mut hosts);
-    lower_hosts(&mut hosts, state.level());
     hosts
 }
 

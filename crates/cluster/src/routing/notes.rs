@@ -6,7 +6,6 @@ use super::{
     publishes_port, read_declarations, runs_proxy,
 };
 use crate::{
-    level::Level,
     model::{ServiceName, ServiceSpec, StackSpec},
     state::State,
 };
@@ -49,9 +48,6 @@ pub(crate) fn create_notes(
                 "its labels for routes have no effect, because it is a job".to_owned()
             }
             0 => continue,
-            _ if after.level() < Level::ROUTES => {
-                format!("Wharf serves routes only from feature level {} on", Level::ROUTES)
-            }
             _ if settings.ignores_traefik_labels
                 && router_count > count_routers(/* reads_traefik */ false) =>
             {

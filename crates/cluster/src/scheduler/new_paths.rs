@@ -6,7 +6,6 @@
 
 use super::{cluster_view::ClusterView, group::Group};
 use crate::{
-    level::Level,
     model::expand::has_placeholder,
     planted_bugs::{self, Bug},
     state::host_paths::PathKind,
@@ -18,9 +17,7 @@ pub(super) type NewPaths = BTreeSet<(Arc<str>, String)>;
 
 /// Returns whether the paths of other tasks can decide where the tasks of a group run.
 fn follows_paths(group: &Group<'_>) -> bool {
-    group.state.level() >= Level::PATH_HOMES
-        && !group.service.is_run()
-        && !group.service.spec.mode.is_global()
+    !group.service.is_run() && !group.service.spec.mode.is_global()
 }
 
 /// Returns a path of the group whose report its tasks have to wait for.

@@ -9,7 +9,6 @@ use super::verdict::{Status, find_progress};
 use crate::{
     command::{DeploymentStep, Preparation},
     ids::Timestamp,
-    level::Level,
     model::{Activity, DesiredState, RolloutState, Service, Task, TaskState},
     orchestrator::explain_lasting_failure,
     state::{State, dependency::is_one_shot},
@@ -37,11 +36,7 @@ pub(super) fn list_statuses<'a>(
     since: Timestamp,
     now: Timestamp,
 ) -> impl Iterator<Item = (&'a Service, Status)> + use<'a> {
-    // Below feature level 7, no service is listed, because controllers do not know the steps `Recheck` and
-    // `Conclude`.
-    let services =
-        state.services_of(stack).take_while(move |_| state.level() >= Level::DEPLOYMENT_AVAILABILITY);
-    services.map(move |service| (&**service, judge_availability(state, service, since, now)))
+    state.services_of(stack).map(move |service| (&**service, judge_availability(state, service, since, now)))
 }
 
 /// Judges a service less strictly than a new version: one task is enough, and jobs do not count.

@@ -4,7 +4,6 @@
 use super::{Unit, limits::loses_quorum, must_release_writer};
 use crate::{
     ids::NodeId,
-    level::Level,
     model::{Node, NodeState, StandbyStep},
     state::State,
 };
@@ -20,7 +19,7 @@ pub(super) fn choose_arbiter_step(
 ) -> Option<StandbyStep> {
     let order = &unit.record.order;
     let standby = order.standby?;
-    let is_needed = state.level() >= Level::LEASE_ARBITERS && must_release_writer(state, standby);
+    let is_needed = must_release_writer(state, standby);
     // An arbiter that lies could cause two writers, so it needs the same trust as a standby.
     let is_suitable = |node: &Node| {
         is_needed

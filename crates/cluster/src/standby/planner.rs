@@ -31,7 +31,6 @@ use crate::{
     command::Command,
     handlers::derive_events,
     ids::{Millis, NodeId, TaskId, Timestamp},
-    level::Level,
     model::{
         DelayCause, DesiredState, KnownRound, Node, NodeState, StandbyChange, StandbyDelay, StandbyOrder,
         StandbyPhase, StandbyStep, Volume,
@@ -71,8 +70,8 @@ pub struct Planner {
     /// Answers of the agents to the question whether they can be an arbiter.
     able_arbiters: BTreeMap<NodeId, bool>,
     term_age: Duration,
-    /// Age of the term after which no other controller has granted a lease. Unknown below the feature level
-    /// that assures this.
+    /// Age of the term after which no other controller has granted a lease. Unknown before the first
+    /// decision.
     alone_since: Option<Duration>,
     /// Age of the term at the last request of each node, which may have renewed its leases.
     requests: BTreeMap<NodeId, Duration>,
@@ -154,8 +153,7 @@ impl Planner {
 
     /// Returns the commands that are due. The state accepts each of them.
     pub fn decide(&mut self, state: &State, now: Timestamp) -> Vec<Command> {
-        // Until the level was raised, a deposed leader with an older program could still grant leases.
-        if state.level() >= Level::LEASES_WITHIN_TERMS && self.alone_since.is_none() {
+        if self.alone_since.is_none() {
             self.alone_since = Some(self.term_age);
         }
         let units = state.list_standby_units();
@@ -367,14 +365,13 @@ impl Planner {
             let is_same = stored.reason == reason || now.duration_since(stored.recorded) < DELAY_INTERVAL;
             stored.loss.is_some() && is_same
         });
-        let mut delay = StandbyDelay {
+        let delay = StandbyDelay {
             recorded: now,
             copied: Some(estimate.copied),
             loss: Some(estimate.loss),
             reason,
             cause: Some(choose_cause(is_bad, DelayCause::WriterLost)),
         };
-        delay.lower_to(state.level());
         (!is_known).then_some(StandbyStep::RecordDelay(Some(delay)))
     }
 
@@ -530,8 +527,7 @@ impl Planner {
             None => slow.to_owned(),
         };
         let last_copied = copied.or(record.delay.as_ref().and_then(|stored| stored.copied));
-        let mut delay = StandbyDelay { recorded: now, copied: last_copied, loss: None, cause, reason };
-        delay.lower_to(state.level());
+        let delay = StandbyDelay { recorded: now, copied: last_copied, loss: None, cause, reason };
         // The delay is stored again only if it has changed, and at most once in `DELAY_INTERVAL`. Each report
         // gives a slightly different time for the same copy, so a small difference does not count as a
         // change.

@@ -6,7 +6,6 @@
 use super::Unit;
 use crate::{
     ids::{NodeId, TaskId},
-    level::Level,
     model::{CopyRole, Task, TaskState, Volume},
     state::State,
 };
@@ -55,10 +54,7 @@ pub(super) fn select_stoppable(state: &State, blocking: &[TaskId]) -> Vec<TaskId
 /// renewal until the standby has a copy.
 pub(super) fn list_unfenced_tasks(state: &State, unit: &Unit<'_>) -> Vec<TaskId> {
     let writer = unit.record.order.writer;
-    // At lower levels, the successors would get the same node.
-    if state.level() < Level::LEASED_PLACEMENTS
-        || !state.node(writer).is_some_and(|node| node.description.ignores_leases())
-    {
+    if !state.node(writer).is_some_and(|node| node.description.ignores_leases()) {
         return Vec::new();
     }
     let users = unit.volumes.iter().flat_map(|volume| state.tasks_using_volume(&volume.name));

@@ -5,7 +5,6 @@
 
 use super::find_policy;
 use crate::{
-    level::Level,
     model::{ImageParts, ImagePolicy, Service},
     state::{State, dependency::is_one_shot},
 };
@@ -15,10 +14,6 @@ use crate::{
 /// * services of its stack with the same image and the same update policy, unless their rollout is paused
 /// * the one-shot jobs that `service` or these services wait for
 pub(crate) fn list_companions<'a>(state: &'a State, service: &'a Service) -> Vec<&'a Service> {
-    // Older controllers can update only one service in a command.
-    if state.level() < Level::JOINT_IMAGE_UPDATES {
-        return Vec::new();
-    }
     let Some(policy) = find_policy(state, &service.spec) else { return Vec::new() };
     let image = &service.spec.template.container.image;
     let mut companions: Vec<&Service> = state

@@ -13,7 +13,6 @@ use wharf_cluster::{
     backup::{describe_data_without_backup, find_due_state_backup, list_untried_directories},
     command::Command,
     ids::Timestamp,
-    level::Level,
     model::{BackupHistory, BackupPolicy, BackupResult, ClusterRepository, Schedule, StackSpec, VolumeSpec},
     state::Outcome,
 };
@@ -195,25 +194,4 @@ fn a_printed_command_has_no_secrets_of_the_repository() {
         panic!("{command:?}")
     };
     assert!(repository.key.bytes().is_empty() && repository.credentials["secret_key"].bytes().is_empty());
-}
-
-#[test]
-fn no_command_takes_the_warnings_of_a_backup_into_the_log_below_level_9() {
-    let world = World::with_nodes(1);
-    let create_commands = |warnings| {
-        let result = BackupResult { at: world.now, id: Some("id".into()), message: "".into(), warnings };
-        let mut set = create_command(&world);
-        if let Command::SetClusterRepository { repository: Some(repository) } = &mut set {
-            Arc::make_mut(repository).history.last_good = Some(result.clone());
-        }
-        let (name, repository) = ("shop_data".to_owned(), String::new());
-        let of_volume = Command::RecordBackup { name, due: None, result: result.clone(), repository };
-        [set, of_volume, Command::RecordStateBackup { due: None, result, node: None }]
-    };
-    for (newer, older) in create_commands(Some(Arc::default())).into_iter().zip(create_commands(None)) {
-        assert!(!newer.is_allowed_at(Level::EIGHTH), "{newer:?}");
-        assert_eq!(newer.clone().lower_to(Level::NINTH), newer);
-        assert_eq!(newer.lower_to(Level::EIGHTH), older);
-        assert!(older.is_allowed_at(Level::SEVENTH), "{older:?}");
-    }
 }

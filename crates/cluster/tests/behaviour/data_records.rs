@@ -406,14 +406,11 @@ fn no_backup_is_due_while_the_data_is_missing() {
 }
 
 #[test]
-fn older_levels_get_no_findings_and_keep_the_stored_form_of_a_volume() {
+fn older_levels_keep_the_stored_form_of_a_volume() {
     let mut world = World::with_nodes(1);
     world.propose(Command::RaiseLevel { to: Level::EIGHTH }).unwrap();
     apply(&mut world, create_service("db:1", VOLUME));
-    let mut lowered = create_report(&world.running(DB)[0], TaskState::Running, DataFinding::Written);
-    assert_eq!(lowered.level(), Level::DATA_RECORDS);
-    lowered.lower_to(Level::EIGHTH);
-    assert!(lowered.data.is_empty() && world.state.may_be_written(&DataId::parse(VOLUME)));
+    assert!(world.state.may_be_written(&DataId::parse(VOLUME)));
 
     let mut state = world.state.clone();
     apply_event(

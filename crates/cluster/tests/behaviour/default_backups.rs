@@ -27,7 +27,6 @@ pub(crate) fn set_repository(world: &mut World) {
     if let Command::SetClusterRepository { repository: Some(repository) } = &mut command {
         Arc::make_mut(repository).default_backups =
             choose_default_backups(&world.state, /* choice */ None, world.now);
-        Arc::make_mut(repository).lower_to(world.state.level());
     }
     world.request(command).expect("the repository is valid");
 }

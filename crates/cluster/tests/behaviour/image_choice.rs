@@ -38,7 +38,7 @@ fn start(image: &str, settings: &[(&str, &str)]) -> World {
 fn record(world: &mut World, news: ImageCheckResult) {
     let service = world.service(WEB);
     let command = Command::RecordImageNews { service: service.id, version: service.version, news };
-    world.propose(command.lower_to(world.state.level())).unwrap();
+    world.propose(command).unwrap();
 }
 
 /// Checks a registry as the leader does. A tag names the last of its images.

@@ -61,7 +61,7 @@ impl Leader {
 
     fn decide(&mut self, report: &ReplicaReport, second: u64) -> Decision {
         let may_adopt = self.roles.guards.may_be_outdated;
-        let facts = RegistryFacts { host: "a", roles: Some(&self.roles), may_adopt, has_guards: true };
+        let facts = RegistryFacts { host: "a", roles: Some(&self.roles), may_adopt };
         self.received.decide(facts, report, at(second))
     }
 

@@ -4,7 +4,6 @@ use serde_json::{Value, json};
 use std::{collections::BTreeMap, time::Duration};
 use wharf_cluster::{
     ids::Timestamp,
-    level::Level,
     model::{Message, MessageKind},
 };
 use wharf_notify::{Endpoint, Failure, FailureKind, Request, Response, Transport, check_response};
@@ -156,17 +155,6 @@ fn mattermost_gets_all_text_as_code() {
     );
     assert_eq!(text.matches("``").count(), 2);
     assert_eq!(read_request("mattermost://chat.example/t0ken").1.as_object().unwrap().len(), 1);
-}
-
-#[test]
-fn urls_that_older_leaders_cannot_read_need_their_level() {
-    let find_level = |url| Endpoint::parse(url).unwrap().find_level();
-    for url in
-        ["gotify://a/b", "pushover://:a@b", "mattermost://a/b", "matrix://:a@b", "ntfy://a/b?actions=c"]
-    {
-        assert_eq!(find_level(url), Level::SEVENTH, "{url}");
-    }
-    assert_eq!(["ntfy://a/b?tags=c", "generic://a/?actions=c"].map(find_level), [Level::SIXTH; 2]);
 }
 
 #[test]

@@ -182,8 +182,7 @@ impl Run {
             in_sync,
         };
         let may_adopt = self.roles.as_ref().is_some_and(|roles| roles.guards.may_be_outdated);
-        let facts =
-            RegistryFacts { host: ADDRESSES[0], roles: self.roles.as_ref(), may_adopt, has_guards: true };
+        let facts = RegistryFacts { host: ADDRESSES[0], roles: self.roles.as_ref(), may_adopt };
         match self.reports.decide(facts, &report, self.now) {
             Decision::Keep => {}
             Decision::Change(roles) => self.roles = Some(roles),

@@ -11,10 +11,6 @@ pub mod base {
 #[allow(dead_code, reason = "an admin sees all values")]
 pub mod release_view;
 
-#[path = "../../../../controller/src/core/legacy.rs"]
-#[allow(dead_code, reason = "the file also serves handlers that no step calls")]
-pub mod level_needs;
-
 #[path = "../../../../controller/src/access/write_request.rs"]
 #[allow(dead_code, reason = "the file also serves handlers that no step calls")]
 pub mod write_request;
@@ -62,7 +58,6 @@ pub mod leader {
 pub mod core {
     pub use wharf_controller::core::{propose, vault::Vault};
 
-    pub(crate) use super::level_needs as legacy;
     use crate::{cluster::ControlPlane, registry::Registry};
 
     /// The parts of a controller that handlers use.

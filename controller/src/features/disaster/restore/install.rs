@@ -55,11 +55,9 @@ pub(super) fn install(
     let raise = Command::RaiseLevel { to: settings.max_feature_level };
     // The command is rejected if the cluster already has this level.
     let _ = state.execute(&Envelope { at: now, request: None, command: raise, audit: None });
-    if audit::is_enabled(&state) {
-        let command = Command::RecordAudit { entries: vec![audit::describe("cluster.restore", "")] };
-        // This command is never rejected.
-        let _ = state.execute(&Envelope { at: now, request: None, command, audit: None });
-    }
+    let command = Command::RecordAudit { entries: vec![audit::describe("cluster.restore", "")] };
+    // This command is never rejected.
+    let _ = state.execute(&Envelope { at: now, request: None, command, audit: None });
     let recovery_controller =
         RecoveryController::New { name: settings.name.clone(), address: settings.advertise.clone() };
     // This replaces all controllers in the state by this one, which gets a new id.
@@ -92,13 +90,7 @@ pub(super) fn install(
         index = backup.header.index,
         "restored the cluster from a backup; changes after that time are lost"
     );
-    if state.is_silent() {
-        tracing::warn!("the cluster is silent; if its original is gone, run: {ACTIVATE_COMMAND}");
-    } else {
-        tracing::warn!(
-            "because of --max-level, the cluster is not silent: its original must not run any more"
-        );
-    }
+    tracing::warn!("the cluster is silent; if its original is gone, run: {ACTIVATE_COMMAND}");
     Ok(credentials)
 }
 

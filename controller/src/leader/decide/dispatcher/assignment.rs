@@ -17,7 +17,6 @@ use wharf_cluster::{
     access::find_service_owner,
     expand::{self, TaskContext},
     ids::{NodeId, TaskId, to_millis},
-    level::Level,
     model::{
         AllowedSources, Connections, ContainerSpec, CsiRole, DesiredState, FileKind, PortMode,
         RestartCondition, RestartPolicy, Service, ServiceName, Slot, Task, TaskTemplate, UpdateConfig,
@@ -365,11 +364,8 @@ fn list_existing_volumes(state: &State, task: &Task, node: NodeId) -> Vec<String
         .collect()
 }
 
-/// Returns what users have accepted in place of the data of a task, if the state has records of its data.
+/// Returns what users have accepted in place of the data of a task.
 fn create_data_plan(state: &State, task: &Task) -> Option<DataPlan> {
-    if state.level() < Level::DATA_RECORDS {
-        return None;
-    }
     let mounts = state.list_task_data(task);
     let acceptances = mounts.iter().filter_map(|mount| {
         Some((mount.target.to_string(), state.find_data(&mount.data)?.find_acceptance(task.node?)?))
@@ -544,19 +540,15 @@ mod tests {
 
     #[test]
     fn only_a_task_that_was_never_healthy_survives_an_unhealthy_start() {
-        use wharf_proto::v1::controller_message::Message;
-
         let mut fixture = Fixture::new();
         let node = fixture.node;
         let task = fixture.place();
         let survives = |fixture: &Fixture| {
             let full = Assignment::new(node, 1, 1).build_full(&fixture.state, [task], &NO_DRAINING);
-            let mut messages = vec![Message::Full(full)];
-            super::super::legacy::lower_messages(&mut messages, fixture.state.level());
-            matches!(&messages[0], Message::Full(full) if full.tasks[0].survives_unhealthy_start)
+            full.tasks[0].survives_unhealthy_start
         };
-        assert!(!survives(&fixture), "the level is too low");
-        fixture.execute(wharf_cluster::command::Command::RaiseLevel { to: Level::NEWEST });
+        fixture
+            .execute(wharf_cluster::command::Command::RaiseLevel { to: wharf_cluster::level::Level::NEWEST });
         assert!(survives(&fixture));
         fixture.report(report(task, node, TaskState::Running));
         assert!(!survives(&fixture));

@@ -19,7 +19,6 @@ use std::{collections::BTreeMap, time::Duration};
 use wharf_cluster::{
     command::Command,
     ids::NodeId,
-    level::Level,
     model::{Node, NodeDescription, NodeState, RefusedCopy},
     state::State,
 };
@@ -210,10 +209,6 @@ impl DuplicateAgents {
         state: &State,
         now: Duration,
     ) -> Vec<(NodeId, NodeState, String)> {
-        // In clusters below feature level 4, the message of a node that stays ready cannot change.
-        if state.level() < Level::READY_NODE_MESSAGES {
-            return Vec::new();
-        }
         let mut changes = Vec::new();
         self.refused.retain(|id, refused| {
             let Some(node) = state.node(*id) else { return false };

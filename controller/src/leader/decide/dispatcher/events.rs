@@ -105,8 +105,8 @@ impl DispatcherState {
                 self.update_outbox(*node, |outbox| outbox.volumes_to_delete = true);
             }
             // Agents repeat their findings when they learn that the state records them.
-            Event::LevelRaised { level } => {
-                self.node_updates.set_level(*level);
+            Event::LevelRaised { .. } => {
+                self.node_updates.retry_descriptions();
                 for task in state.tasks().filter(|task| !task.is_final()) {
                     let Some(node) = task.node else { continue };
                     self.mark_task_changed(node, task.id);
@@ -312,7 +312,7 @@ impl DispatcherState {
     /// Rebuilds the dispatcher's view from `state` and sends full assignments, because events may have been
     /// missed.
     pub fn resync(&mut self, state: &State) {
-        self.node_updates.set_level(state.level());
+        self.node_updates.retry_descriptions();
         self.machine_addresses = state.list_machine_addresses();
         self.resync_proxies();
         self.update_floating_parts(state);

@@ -5,15 +5,12 @@
 //! already has. Only one proposal is pending at a time, so that "ready" and "down" cannot overtake each
 //! other.
 
-mod legacy;
-
 use std::{collections::BTreeMap, time::Duration};
 
 use super::{deleted_volumes::parse_report, returning_nodes::ReturningNodes};
 use wharf_cluster::{
     command::{Command, DirectoryReport, FoundDirectory},
     ids::{NodeId, TaskId, Timestamp},
-    level::Level,
     model::{DeletedVolumeReport, DirectoryKey, Node, NodeDescription, NodeState},
     state::State,
 };
@@ -64,7 +61,6 @@ pub(super) struct NodeUpdates {
     /// Files that both a project and a container have changed, by volume, if the agent of a node has reported
     /// them anew.
     conflicts: BTreeMap<NodeId, BTreeMap<String, Vec<String>>>,
-    held: legacy::HeldReports,
     /// Commands that end the moves and holds of volumes which the change of the leader has interrupted.
     interrupted_jobs: Vec<Command>,
     /// True while a proposal has not been applied yet.
@@ -103,10 +99,8 @@ impl NodeUpdates {
         let deleted = self.deleted_volumes.entry(node).or_default();
         deleted.extend(volumes);
         // A report from before the deletion is outdated.
-        for reports in [&mut self.stored_volumes, &mut self.held.stored_volumes] {
-            if let Some(Some(stored)) = reports.get_mut(&node) {
-                stored.retain(|name| !deleted.contains(name));
-            }
+        if let Some(Some(stored)) = self.stored_volumes.get_mut(&node) {
+            stored.retain(|name| !deleted.contains(name));
         }
     }
 
@@ -145,10 +139,8 @@ impl NodeUpdates {
         self.conflicts.insert(node, volumes.collect());
     }
 
-    /// Sets the cluster's feature level. Descriptions with fields that were not supported before are proposed
-    /// again.
-    pub(super) fn set_level(&mut self, level: Level) {
-        self.hold_reports(level);
+    /// Proposes the descriptions again that have fields which the cluster's earlier level did not support.
+    pub(super) fn retry_descriptions(&mut self) {
         for (node, description) in std::mem::take(&mut self.unsupported) {
             // A newer description that is already waiting takes precedence.
             self.responding.entry(node).or_default().get_or_insert(description);
@@ -203,7 +195,6 @@ impl NodeUpdates {
 
     /// Adds the commands for the waiting reports about volumes and directories.
     fn take_volume_commands(&mut self, state: &State, commands: &mut Vec<Command>) {
-        self.hold_reports(state.level());
         let mut confirming = Vec::new();
         while let Some((node, names)) = self.deleted_volumes.pop_first() {
             confirming.push(node);
@@ -316,7 +307,7 @@ impl NodeUpdates {
             |id: &NodeId| state.node(*id).is_some_and(|other| other.status.state == NodeState::Ready);
         reported.unreached_nodes.retain(is_ready);
         // Remove the fields that the feature level does not support, and keep the full description for
-        // `set_level`.
+        // `retry_descriptions`.
         let description = reported.lowered_to(state.level());
         if reported == description {
             self.unsupported.remove(&known.id);

@@ -6,7 +6,6 @@ use std::time::Duration;
 use super::{
     DispatcherState, EndReason,
     failure_detector::{DetectionInput, SilentNodes},
-    legacy::lower_copy_records,
 };
 use wharf_cluster::{
     command::Command,
@@ -33,7 +32,8 @@ impl DispatcherState {
         let mut commands =
             self.node_updates.take_commands(state, now, &mut self.returning_nodes, ready_again);
         // Nodes whose identity two agents use, for example after a machine's disk was copied.
-        commands.extend(lower_copy_records(self.duplicate_agents.take_records(), state.level()));
+        let records = self.duplicate_agents.take_records();
+        commands.extend(records.into_iter().filter(|record| record.is_allowed_at(state.level())));
         let duplicates = self.duplicate_agents.status_changes(state, now);
         if !duplicates.is_empty() {
             commands.push(Command::SetNodeStates { nodes: duplicates });

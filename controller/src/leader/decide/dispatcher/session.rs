@@ -7,7 +7,6 @@ use std::{collections::BTreeSet, mem::take, time::Duration};
 use super::deleted_volumes::add_orders;
 use super::{
     assignment::Assignment,
-    legacy::lower_messages,
     network_changes::NetworkChanges,
     network_updates::{NetworkContext, NetworkUpdates},
     node_tasks::NodeTasks,
@@ -201,7 +200,6 @@ impl Session {
             messages.extend(self.volumes_to_remove(context).map(Message::RemoveVolumes));
         }
         messages.extend(outbox.streams.into_iter().map(Message::OpenStream));
-        lower_messages(&mut messages, context.state.level());
         messages
     }
 

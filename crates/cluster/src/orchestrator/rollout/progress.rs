@@ -16,7 +16,6 @@ use super::ReconciledSlot;
 use crate::{
     feasibility::{Candidate, Locations, check_capacity},
     ids::Timestamp,
-    level::Level,
     model::{NodeState, Progress, Slot, Task, TaskState},
     orchestrator::{
         context::{Context, SlotTasks},
@@ -169,9 +168,8 @@ fn is_awaiting_node(context: &Context<'_>, task: &Task) -> bool {
     };
     let is_waiting =
         task.status.state == TaskState::Pending || (task.node.is_some() && is_blocked_by_lost_node());
-    // `has_yielding_predecessor` checks the second condition. It needs the time at which the previous task
-    // was stopped.
-    is_waiting && context.state.level() >= Level::STOP_TIMES && !context.state.has_yielding_predecessor(task)
+    // `has_yielding_predecessor` checks the second condition.
+    is_waiting && !context.state.has_yielding_predecessor(task)
 }
 
 /// Returns whether the slot has only one possible node, on which `new` does not fit. That says nothing about

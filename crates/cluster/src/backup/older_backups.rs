@@ -1,24 +1,15 @@
 //! Backups of older feature levels. Below level 10, they do not name their volume, and a path has the same
-//! homes for all stacks. Below level 6, they do not name their stack, and their repositories are not checked.
+//! homes for all stacks. Below level 6, they do not name their stack.
 
-use super::{
-    StoredBackup,
-    checks::{self, DueCheck},
-};
+use super::StoredBackup;
 use crate::{
     access::{Action, Rights},
-    ids::{NodeId, Timestamp},
+    ids::NodeId,
     level::Level,
     model::{DataId, DataRecord, RUN_STACK, Volume, find_volume_owner},
     state::State,
 };
 use std::collections::BTreeSet;
-
-/// Returns the checks of repositories that are due, if the cluster can record their results.
-#[must_use]
-pub fn find_due_checks(state: &State, now: Timestamp) -> Vec<DueCheck> {
-    if state.level() < Level::REPOSITORY_CHECKS { Vec::new() } else { checks::find_due_checks(state, now) }
-}
 
 /// Decides about a backup from before feature level 6, which does not name its stack. Volumes are named
 /// `STACK_NAME`, so `shop_eu_data` may have belonged to `shop` or to `shop_eu`, and the user needs the role
