@@ -73,7 +73,7 @@ pub(super) async fn admit_accounts(client: &Client) -> Result<()> {
     let wanted = match fetch_addresses(client).await {
         Ok(wanted) => wanted,
         Err(failure) if failure.exit_code == UNREACHABLE => return Err(failure),
-        // Controllers of version 0.1 have no accounts.
+        // After a refusal, the rules stay as they are.
         Err(_) => BTreeSet::new(),
     };
     if !wanted.is_empty() {

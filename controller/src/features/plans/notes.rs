@@ -12,7 +12,7 @@ use wharf_cluster::{
     exposure::{describe_together, list_opened_ports, warn_of_allowed_containers},
     ids::Timestamp,
     intent::{SOCKET_WARNING, has_unlimited_socket},
-    model::{PortMode, ServiceName, ServiceSpec, StackSpec},
+    model::{ServiceName, ServiceSpec, StackSpec},
     preview::{PreemptedTask, describe_taken_ports},
     releases::list_rolled_back_builds,
     state::State,
@@ -139,8 +139,7 @@ pub(super) fn describe_displaced(
         .collect()
 }
 
-/// Returns notes about the ports that the change opens to everybody, and about ports with allowed source
-/// addresses (`x-wharf-allow`), which old agents do not publish.
+/// Returns notes about the ports that the change opens to everybody.
 pub(super) fn describe_ports(state: &State, spec: &StackSpec) -> Vec<PlannedNote> {
     let mut notes = Vec::new();
     for (name, wanted) in &spec.services {
@@ -166,18 +165,6 @@ pub(super) fn describe_ports(state: &State, spec: &StackSpec) -> Vec<PlannedNote
             && let Some(warning) = warn_of_allowed_containers(wanted, state.subnet_pool())
         {
             add_note(warning, true);
-        }
-        let has_restricted_ingress = !wanted.allowed_sources.is_empty()
-            && wanted.template.container.ports.iter().any(|port| port.mode == PortMode::Ingress);
-        // An agent announces with `limits_sources` that it can restrict a port to source addresses.
-        let is_new = state.service_named(&name).is_none_or(|known| {
-            known.spec.allowed_sources != wanted.allowed_sources
-                || known.spec.template.container.ports != wanted.template.container.ports
-        });
-        if has_restricted_ingress && is_new && state.nodes().any(|node| !node.description.limits_sources) {
-            let text =
-                "nodes whose agent is too old for x-wharf-allow do not publish its ports (wharf upgrade)";
-            add_note(text.to_owned(), false);
         }
     }
     notes

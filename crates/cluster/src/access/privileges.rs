@@ -379,8 +379,8 @@ fn list_mount_privileges(mount: &Mount, is_filled: bool) -> Vec<Privilege> {
             let path = Privilege::new(if is_read_only { "bind-ro" } else { "bind" }, source);
             std::iter::once(path).chain(propagates.then(|| Privilege::new("mount-propagation", ""))).collect()
         }
-        // A subpath needs a permit, because older agents check the path before the runtime mounts it, and a
-        // container can replace it with a link in between.
+        // A subpath needs a permit, because a container of the volume can replace it with a link. Stored logs
+        // replay by this rule.
         MountKind::Volume { name: _, nocopy: _, subpath } => {
             if subpath.is_some() {
                 vec![Privilege::new("volume-subpath", "")]

@@ -47,7 +47,7 @@ pub fn describe_backup_owner(volume: &Volume) -> String {
 }
 
 /// Returns the text with which a backup names its stack. The path of a node's directory follows in
-/// hexadecimal, because agents store only plain characters. So even an older agent passes the path on.
+/// hexadecimal, because agents store only plain characters.
 #[must_use]
 pub fn format_backup_owner(stack: &str, node_path: Option<&str>) -> String {
     let Some(path) = node_path else { return stack.to_owned() };

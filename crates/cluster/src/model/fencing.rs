@@ -64,7 +64,7 @@ pub struct Report {
 pub enum Leftover {
     /// A user has removed the volumes.
     Discard,
-    /// Makes an older agent save its copy as a snapshot. To other agents, it means the same as `Keep`.
+    /// Means the same as `Keep`. It occurs only with data from below feature level 8.
     Save,
     /// The volumes exist, or may exist, so the node keeps its copy.
     Keep,

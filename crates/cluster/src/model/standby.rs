@@ -189,7 +189,7 @@ pub struct StandbyHistory {
     /// Order of the unit that a recovery has dissolved, until the volume is in a unit again.
     #[serde(skip_serializing_if = "is_default")]
     pub ended_order: Option<Arc<StandbyOrder>>,
-    /// Epochs whose copies older agents have to save. It does not change from feature level 8 on.
+    /// Epochs whose copies had to be saved. It does not change from feature level 8 on.
     #[serde(skip_serializing_if = "is_default")]
     pub abandoned_epochs: Range<u64>,
     /// Data that the volume has left last, from its first failover on.
@@ -274,7 +274,7 @@ pub(crate) fn format_epoch(epoch: u64) -> String {
     text
 }
 
-/// Reads the result of `format_epoch`, or the decimal number that older agents write for any epoch.
+/// Reads the result of `format_epoch`, or the decimal number that old stored names have for any epoch.
 pub(crate) fn parse_epoch(text: &str) -> Option<u64> {
     let epoch: u64 = match text.split_once('.') {
         Some((block, rest)) => {

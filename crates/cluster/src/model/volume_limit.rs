@@ -58,7 +58,7 @@ pub fn check_size_option(options: &BTreeMap<String, String>) -> Result<(), Inval
 }
 
 /// Parses a size such as `10G`. The shared parser also accepts `+10G` and `5ib`. They are rejected here,
-/// because older controllers and agents would find no limit in them.
+/// because stored options with them have never meant a limit.
 fn parse_size(text: &str) -> Option<u64> {
     let unit = text.trim().trim_start_matches(|c: char| !c.is_ascii_alphabetic());
     if text.contains('+') || unit.eq_ignore_ascii_case("ib") {

@@ -164,7 +164,7 @@ pub fn check_eligibility(state: &State, candidate: Candidate<'_>, node: &Node) -
         return Err(Reason::Trouble(node.description.trouble.clone()));
     }
     let container = &candidate.template.container;
-    // Older agents cannot mount the files that were uploaded with a Compose project, or its writable paths.
+    // Old logs have nodes that cannot mount the files of a Compose project, or its writable paths.
     if (!node.description.has_project_files && container.uses_project_files())
         || (!node.description.has_directories && container.directory_mounts().next().is_some())
     {

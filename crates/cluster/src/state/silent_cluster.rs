@@ -5,7 +5,8 @@
 //! runs its services, but uses none of these.
 //!
 //! Its containers have the original's settings, too. So those on nodes that joined after the restore are
-//! *isolated*: they open no connections out of the cluster. Older nodes may serve a real site, and are not.
+//! *isolated*: they open no connections out of the cluster. Nodes from before it may serve a real site, and
+//! are not.
 
 use super::{Rejection, RejectionKind, State};
 use crate::{
