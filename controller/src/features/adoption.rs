@@ -62,7 +62,7 @@ impl AdoptionApi for AdoptionService {
     ) -> Result<Response<Self::RunAdoptionStepStream>, Status> {
         let call = Call::from_request(&self.core, &request)?;
         let sessions = require_sessions(&self.core)?;
-        let AdoptionRequest { node, checks_trust, step } = request.into_inner();
+        let AdoptionRequest { node, step, .. } = request.into_inner();
         let step = step.ok_or_else(|| {
             Status::invalid_argument("the request has no step that the controllers know: upgrade them")
         })?;
@@ -77,7 +77,7 @@ impl AdoptionApi for AdoptionService {
             call.record_decision(entry, Ok(())).await?;
         }
         let (replies, queue) = mpsc::channel(QUEUED_REPLIES);
-        let relay = Relay { call, sessions, node, name, checks_trust, replies };
+        let relay = Relay { call, sessions, node, name, replies };
         // This goes on without the client, so that the state follows the node in any case.
         tokio::spawn(async move {
             if matches!(step, Step::List(_)) {

@@ -16,10 +16,10 @@ use wharf_proto::v1::{
 };
 
 /// Takes a step on the node `liar`, and returns the replies.
-async fn run(cluster: &Cluster, step: Step, checks_trust: bool) -> Result<Vec<Reply>, Status> {
+async fn run(cluster: &Cluster, step: Step) -> Result<Vec<Reply>, Status> {
     let credentials = CredentialsCell::new(cluster.context().credentials().unwrap());
     let mut api = AdoptionApiClient::new(connect(&cluster.address(0), &credentials).await.unwrap());
-    let request = v1::AdoptionRequest { node: "liar".to_owned(), checks_trust, step: Some(step) };
+    let request = v1::AdoptionRequest { node: "liar".to_owned(), checks_trust: true, step: Some(step) };
     let mut stream = api.run_adoption_step(request).await?.into_inner();
     let mut replies = Vec::new();
     while let Some(message) = stream.message().await? {
@@ -28,8 +28,8 @@ async fn run(cluster: &Cluster, step: Step, checks_trust: bool) -> Result<Vec<Re
     Ok(replies)
 }
 
-async fn list(cluster: &Cluster, checks_trust: bool) -> Vec<AdoptionRecord> {
-    let replies = run(cluster, Step::List(AdoptedProjects::default()), checks_trust).await.unwrap();
+async fn list(cluster: &Cluster) -> Vec<AdoptionRecord> {
+    let replies = run(cluster, Step::List(AdoptedProjects::default())).await.unwrap();
     let mut records = Vec::new();
     for reply in replies {
         if let Reply::Record(found) = reply {
@@ -77,33 +77,25 @@ async fn an_agent_reports_only_progress_within_the_steps_of_admins() {
     let intent = create_record("shop", "shop", AdoptionPhase::Copying);
     let begin = Step::Begin(AdoptionRecords { records: vec![intent.clone()] });
     // The cluster gets its key for secrets a moment after its start.
-    wait_for("the beginning", || async {
-        run(&cluster, begin.clone(), /* checks_trust */ true).await.ok()
-    })
-    .await;
+    wait_for("the beginning", || async { run(&cluster, begin.clone()).await.ok() }).await;
 
     let forged =
         AdoptionRecord { is_replicated: true, ..create_record("canary", "canary", AdoptionPhase::Delivered) };
     answer_with(&liar, vec![create_record("shop", "bank", AdoptionPhase::Returning), forged.clone()]);
     let stored = AdoptionRecord { is_replicated: true, ..intent };
     let unproven = AdoptionRecord { is_replicated: false, ..forged };
-    assert_eq!(list(&cluster, /* checks_trust */ true).await, [stored.clone(), unproven]);
-    // An older client would act on any record, and on any survey.
-    assert_eq!(list(&cluster, /* checks_trust */ false).await, std::slice::from_ref(&stored));
-    let survey =
-        run(&cluster, Step::Survey(v1::AdoptionSurvey::default()), /* checks_trust */ false).await.unwrap();
-    assert!(matches!(&survey[..], [Reply::Progress(line)] if line.contains("not trusted")), "{survey:?}");
+    assert_eq!(list(&cluster).await, [stored.clone(), unproven.clone()]);
 
     let name = |project: &str| AdoptedProjects { names: vec![project.to_owned()] };
-    let refusal = run(&cluster, Step::Deliver(name("canary")), /* checks_trust */ true).await.unwrap_err();
+    let refusal = run(&cluster, Step::Deliver(name("canary"))).await.unwrap_err();
     assert!(refusal.message().contains("only node liar has this adoption"), "{refusal}");
-    run(&cluster, Step::Stop(name("shop")), /* checks_trust */ true).await.unwrap();
+    run(&cluster, Step::Stop(name("shop"))).await.unwrap();
     let stopped = AdoptionRecord { phase: AdoptionPhase::Stopped.into(), ..stored.clone() };
-    assert_eq!(list(&cluster, /* checks_trust */ false).await, [stopped]);
+    assert_eq!(list(&cluster).await, [stopped, unproven]);
 
     // The node cannot hide an adoption either. Only its end removes it.
     answer_with(&liar, Vec::new());
-    assert_eq!(list(&cluster, /* checks_trust */ true).await, [stored]);
-    run(&cluster, Step::Resume(name("shop")), /* checks_trust */ true).await.unwrap();
-    assert_eq!(list(&cluster, /* checks_trust */ true).await, []);
+    assert_eq!(list(&cluster).await, [stored]);
+    run(&cluster, Step::Resume(name("shop"))).await.unwrap();
+    assert_eq!(list(&cluster).await, []);
 }

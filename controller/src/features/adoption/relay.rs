@@ -37,18 +37,12 @@ pub(super) struct Relay {
     pub(super) node: NodeId,
     /// Name of the node.
     pub(super) name: String,
-    /// Field `checks_trust` of the request.
-    pub(super) checks_trust: bool,
     pub(super) replies: Replies,
 }
 
 impl Relay {
     pub(super) async fn run(&self, step: Step) -> Result<(), Status> {
         match &step {
-            Step::Survey(_) if !self.checks_trust && !self.is_trusted() => {
-                let text = "left out, because it is not trusted; to adopt from it, upgrade wharf";
-                self.send(Reply::Progress(text.to_owned())).await;
-            }
             Step::List(projects) => self.send_records(self.list(projects).await?).await,
             Step::Begin(new) => self.begin(&new.records).await?,
             Step::TakeOver(former) => self.take_over(&former.records).await?,
@@ -239,7 +233,7 @@ impl Relay {
             if let Some(adoption) = state.adoption(self.node, &name) {
                 let intent = self.call.vault.decrypt_intent(&state, adoption)?;
                 records.push(confine_record(adoption, &intent, Some(record)));
-            } else if self.checks_trust || self.is_trusted() {
+            } else {
                 records.push(AdoptionRecord { is_replicated: false, is_lost: false, ..record });
             }
         }
