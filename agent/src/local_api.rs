@@ -2,7 +2,8 @@
 //! Docker's API to calls of the controllers' API. This module answers these calls, limited to the containers
 //! of this node:
 //!
-//! * interactions with containers and their logs are served here, also while no controller responds
+//! * interactions with containers and their logs are served here, also while no controller responds.
+//!   If one does, it checks the start of a database
 //! * reads and writes go to the controllers, which limit them to the caller's node ([`controllers`]). Their
 //!   answers are updated with states of containers that this node has not reported yet. While no controller
 //!   responds, reads are answered from the node's own data ([`local_objects`])
@@ -78,7 +79,7 @@ impl LocalApi {
             "Watch" => self.controllers.watch(read_body(request).await?).await,
             "Interact" => {
                 let interact = service_fn(|request: Request<Streaming<ClientFrame>>| {
-                    interactions::interact(self.worker.clone(), self.builder.clone(), request.into_inner())
+                    interactions::interact(self.clone(), request.into_inner())
                 });
                 let codec = ProstCodec::<ServerFrame, ClientFrame>::default();
                 Ok(Grpc::new(codec).streaming(interact, request).await)

@@ -31,6 +31,17 @@ const MAX_TERMINAL_SIZE: u32 = 65_535;
 /// `wharf-identity` has room for this number.
 pub const MAX_NODE_STREAMS: usize = 512;
 
+/// Returns whether an interaction starts the program of a standalone container.
+#[must_use]
+pub fn starts_container(what: &What) -> bool {
+    match what {
+        What::Start(_) => true,
+        What::Stop(stop) => stop.restart,
+        What::Checkpoint(request) => matches!(request.action, Some(v1::checkpoint_action::Action::Start(_))),
+        _ => false,
+    }
+}
+
 /// Returns whether a request to an agent carries no bulk data: it only controls a container, calls a CSI
 /// plugin, or reads counters or lists.
 #[must_use]

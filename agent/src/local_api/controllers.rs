@@ -10,13 +10,14 @@ use http::HeaderMap;
 use http::header::{CONTENT_TYPE, HeaderValue, TE};
 use http_body_util::{BodyExt, Full};
 use tokio::sync::Mutex;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::body::Body;
 use tonic::codegen::Bytes;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 use tower::{Service, ServiceExt};
 use wharf_identity::{Connected, Dialer, explain};
+use wharf_proto::v1::{CheckStartRequest, node_api_client::NodeApiClient};
 
 /// Longest time until a controller has answered a read. The election of a leader takes less.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
@@ -55,6 +56,23 @@ impl Controllers {
     /// If no controller answers in time. Other errors are in the response.
     pub(super) async fn write(&self, method: &str, body: Bytes) -> Result<http::Response<Body>, Status> {
         self.call(method, body, WRITE_TIMEOUT).await
+    }
+
+    /// Asks whether the container of a task may start. Without an answer, it may.
+    ///
+    /// # Errors
+    /// If a controller says that the start would damage data.
+    pub(super) async fn check_start(&self, task: String) -> Result<(), Status> {
+        // The engine has just read the container, so this is up to date.
+        if self.is_unreachable.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let ask =
+            async { NodeApiClient::new(self.connect().await?).check_start(CheckStartRequest { task }).await };
+        match timeout(READ_TIMEOUT, ask).await {
+            Ok(Err(refusal)) if refusal.code() == Code::FailedPrecondition => Err(refusal),
+            _ => Ok(()),
+        }
     }
 
     /// Calls a method that returns a single message, and repeats the call if a controller fails.

@@ -10,13 +10,15 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status, Streaming};
-use wharf_build::exec::Builder;
+use wharf_cluster::databases::runs_database_server;
+use wharf_proto::interact::starts_container;
 use wharf_proto::v1::client_frame::Frame as FromClient;
 use wharf_proto::v1::server_frame::Frame;
 use wharf_proto::v1::stream_data::Data;
 use wharf_proto::v1::{ClientFrame, LogEntry, LogsRequest, ServerFrame, TaskInteraction};
 use wharf_runtime::logs::Entry;
 
+use super::LocalApi;
 use crate::worker::Worker;
 use crate::{interact, logs};
 
@@ -29,8 +31,7 @@ pub(super) type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>>
 
 /// Starts the interaction that the first frame describes.
 pub(super) async fn interact(
-    worker: Arc<Worker>,
-    builder: Builder,
+    api: Arc<LocalApi>,
     mut frames: Streaming<ClientFrame>,
 ) -> Result<Response<ResponseStream<ServerFrame>>, Status> {
     let first = timeout(FIRST_FRAME_TIMEOUT, frames.message()).await;
@@ -38,6 +39,11 @@ pub(super) async fn interact(
     let Some(ClientFrame { frame: Some(FromClient::Begin(interaction)) }) = first else {
         return Err(Status::invalid_argument("the first frame must contain an interaction"));
     };
+    if interaction.what.as_ref().is_some_and(starts_container)
+        && let Some(task) = find_database(&api.worker, &interaction.target)
+    {
+        api.controllers.check_start(task).await?;
+    }
     let request = TaskInteraction {
         task: interaction.target.clone(),
         interaction: Some(interaction),
@@ -51,7 +57,13 @@ pub(super) async fn interact(
     let (response_guard, response_dropped) = oneshot::channel::<()>();
     let frames = frames.filter_map(|frame| future::ready(frame.ok()));
     let frames = frames.chain(stream::pending()).take_until(response_dropped);
-    tokio::spawn(interact::serve_frames(worker, Some(builder), request, frames, sender));
+    tokio::spawn(interact::serve_frames(
+        api.worker.clone(),
+        Some(api.builder.clone()),
+        request,
+        frames,
+        sender,
+    ));
     let responses = ReceiverStream::new(messages).filter_map(move |message| {
         // This line moves the guard into the closure, so that it is dropped together with the response
         // stream.
@@ -65,6 +77,12 @@ pub(super) async fn interact(
         })
     });
     Ok(Response::new(Box::pin(responses)))
+}
+
+/// Returns the id of a task if it runs the server of a known database. Other starts need no controller.
+fn find_database(worker: &Worker, target: &str) -> Option<String> {
+    let task = worker.assignment(worker.find_task(target)?.0)?;
+    task.container.as_ref().is_ok_and(runs_database_server).then(|| task.id.to_string())
 }
 
 /// Sends the log of a task. The engine does not need the names of the task and the node in each line.

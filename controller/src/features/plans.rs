@@ -36,6 +36,7 @@ mod requests;
 mod unmentioned;
 
 pub use change::Change;
+pub(crate) use effects::check_container_start;
 pub use effects::{check_losses, check_plan, describe_data_effects, needs_consent};
 pub use image_reader::ImageReader;
 pub(crate) use image_reader::NodeImages;

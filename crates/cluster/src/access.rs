@@ -45,10 +45,11 @@ pub use crate::model::{
 };
 
 pub use actions::Action;
-pub use authors::{check_authorship, record_author, record_backup_authors, record_undo_author};
+pub use authors::{
+    check_authorship, check_late_permits, record_author, record_backup_authors, record_undo_author,
+};
 pub(crate) use authors::{
-    check_late_entry, check_late_permits, check_late_volume, credit_template, may_author_read,
-    may_labels_control,
+    check_late_entry, check_late_volume, credit_template, may_author_read, may_labels_control,
 };
 pub(crate) use commands::User;
 pub use commands::find_operation;

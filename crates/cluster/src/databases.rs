@@ -53,7 +53,8 @@ pub(crate) fn is_database(image: &str) -> bool {
 }
 
 /// Returns whether a container starts the server of a well-known database, and not a tool of its image.
-pub(crate) fn runs_database_server(container: &ContainerSpec) -> bool {
+#[must_use]
+pub fn runs_database_server(container: &ContainerSpec) -> bool {
     // The images' own entrypoints run their arguments, and pass options to the server.
     let is_replaced =
         |words: &&Vec<String>| !words.is_empty() && words.iter().all(|word| !word.contains("entrypoint"));

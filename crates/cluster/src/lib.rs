@@ -20,7 +20,7 @@ pub mod command;
 pub mod csi;
 pub mod current_tasks;
 pub mod data_effects;
-mod databases;
+pub mod databases;
 pub mod diff;
 pub mod directories;
 pub mod docker_socket;

@@ -205,6 +205,30 @@ fn dockers_api_does_no_harm() {
 }
 
 #[test]
+fn the_start_of_an_existing_container_does_no_harm() {
+    let shop = Shop::prepare();
+    shop.cluster.run_ok(&["registry", "set", &shop.cluster.registry_address(), "--cache"]);
+    let [earlier, later] = ["postgres:17.2", "postgres:17.4"].map(|name| shop.name_image(name));
+    for (docker, volume) in [(shop.cluster.docker(), "rows"), (shop.cluster.docker_on_node(0), "cells")] {
+        let mount = format!("{volume}:/data");
+        let [old, first, second] = ["old", "first", "second"].map(|name| format!("{name}-{volume}"));
+        for (name, image) in [(&old, &earlier), (&first, &later), (&second, &later)] {
+            docker.run_ok(&["create", "--name", name, "-v", &mount, image]);
+        }
+        docker.run_ok(&["start", &first]);
+        for command in ["start", "restart"] {
+            expect_refusals(&[docker.run_err(&[command, &second]).1], Effect::SecondDatabase.describe());
+        }
+        docker.run_ok(&["restart", "-t", "0", &first]);
+        let volumes = shop.cluster.run_line("get volumes -o name");
+        shop.wait_for_writer(volumes.lines().find(|name| name.contains(volume)).unwrap());
+        docker.run_ok(&["stop", "-t", "0", &first]);
+        expect_refusals(&[docker.run_err(&["start", &old]).1], Effect::EarlierImage.describe());
+        docker.run_ok(&["start", &second]);
+    }
+}
+
+#[test]
 fn an_undo_does_no_harm() {
     let shop = Shop::start();
     check_column(&shop, Column::Undo, &clients::Undo(&shop));

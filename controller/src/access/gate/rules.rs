@@ -104,7 +104,7 @@ fn find_node_call(service: &str, method: &str) -> Option<Handler> {
         (
             "NodeApi",
             "CreateContainer" | "RenameContainer" | "RemoveService" | "CreateVolume" | "RemoveVolume"
-            | "CreateNetwork" | "RemoveNetwork" | "ConnectTask" | "DisconnectTask",
+            | "CreateNetwork" | "RemoveNetwork" | "ConnectTask" | "DisconnectTask" | "CheckStart",
         ) => Handler::Leader,
         // Requests for the console's host name, if the node runs a proxy. The leader stores the logins.
         ("ConsoleApi", "TunnelPublic") => Handler::LeaderStream,

@@ -37,6 +37,7 @@ use crate::{
         gate::{Caller, RightsCheck},
     },
     core::Core,
+    features::plans::check_container_start,
     leader::dispatcher::{Dispatcher, require_sessions},
 };
 use relay::{Attachment, Relay};
@@ -92,12 +93,14 @@ pub(super) async fn start_interaction(
     let sessions = require_sessions(core)?;
     let state = core.published.state();
     let target = choose_target(&state, &mut interaction)?;
-    let decision = decision::check_interaction(&state, call.rights(), &target, &interaction);
+    let started = target.task.filter(|_| interaction.what.as_ref().is_some_and(interact::starts_container));
+    let decision = decision::check_interaction(&state, call.rights(), &target, &interaction)
+        .and_then(|()| started.map_or(Ok(()), |task| check_container_start(&state, call.rights(), task)));
     match describe_interaction(&state, target.task, &interaction) {
         Some(entry) => call.record_decision(entry, decision).await?,
         None => decision?,
     }
-    if interaction.what.as_ref().is_some_and(target::starts_container) {
+    if started.is_some() {
         target::check_start(&state, &target)?;
     }
     if let Some(interaction::What::CopyVolume(request)) = &mut interaction.what {

@@ -26,14 +26,16 @@ use crate::{
         write_request::{Lookup, conflict, look_up},
     },
     core::Core,
+    features::plans::check_container_start,
 };
 use local_names::find_volume_name;
 use wharf_cluster::{access::Rights, state::State};
 use wharf_proto::convert::check_volume_name;
 use wharf_proto::v1::{
-    ConnectTaskRequest, CreateContainerRequest, CreateContainerResponse, CreateNetworkRequest,
-    CreateVolumeRequest, DisconnectTaskRequest, GetRequest, GetResponse, RemoveNetworkRequest,
-    RemoveServiceRequest, RemoveVolumeRequest, RenameContainerRequest, WatchResponse, WriteResponse,
+    CheckStartRequest, CheckStartResponse, ConnectTaskRequest, CreateContainerRequest,
+    CreateContainerResponse, CreateNetworkRequest, CreateVolumeRequest, DisconnectTaskRequest, GetRequest,
+    GetResponse, RemoveNetworkRequest, RemoveServiceRequest, RemoveVolumeRequest, RenameContainerRequest,
+    WatchResponse, WriteResponse,
     node_api_server::{NodeApi, NodeApiServer},
 };
 
@@ -190,5 +192,14 @@ impl NodeApi for NodeService {
             return Ok(earlier_response);
         }
         networks::disconnect(&call, request).await.map(Response::new)
+    }
+
+    async fn check_start(&self, request: Request<CheckStartRequest>) -> ApiResult<CheckStartResponse> {
+        let (scope, call, request) = self.identify_scope(request)?;
+        let state = self.core.published.state();
+        scope.check_task(&state, &request.task)?;
+        let task = request.task.parse().map_err(|_| Status::invalid_argument("task: is no id of a task"))?;
+        check_container_start(&state, call.rights(), task)?;
+        Ok(Response::new(CheckStartResponse {}))
     }
 }

@@ -14,16 +14,17 @@ use super::{
     unmentioned::{hides, is_loss, is_worth_naming},
 };
 use crate::{
-    access::Requester,
+    access::{Requester, refuse},
     leader::offload::{run_decision, run_preview},
 };
 use wharf_cluster::{
-    access::{Action, Rights},
+    access::{Action, Rights, check_late_permits},
     command::{Command, Impact, Rollback},
     data_effects::{
         ACCEPT_LOSS_LABEL, DataEffect, DeclaredVolumes, EffectKind, add_node_effects, apply_command,
-        list_container_effects, list_data_effects, list_images_to_read, may_leave_own_path,
+        is_serving, list_container_effects, list_data_effects, list_images_to_read, may_leave_own_path,
     },
+    ids::TaskId,
     keywords::Keyword,
     model::{DataId, RUN_STACK, StackSpec, find_volume_owner},
     preview::preview,
@@ -119,6 +120,21 @@ pub async fn check_losses(
         }
         Impact::Starts(_) | Impact::None => Ok(()),
     }
+}
+
+/// Checks the start of a container that exists, which is no command. Its permits and its data may have
+/// changed since its creation. A container that runs may always restart.
+pub(crate) fn check_container_start(state: &State, rights: &Rights, task: TaskId) -> Result<(), Status> {
+    let Some(task) = state.task(task).filter(|task| !is_serving(task)) else { return Ok(()) };
+    let Some(service) = state.service(task.service).filter(|service| service.is_standalone()) else {
+        return Ok(());
+    };
+    if !rights.is_admin() {
+        check_late_permits(state, service).map_err(refuse)?;
+    }
+    let effects = list_container_effects(state, &service.name.service, &service.spec, task.node);
+    let consent = format!("create the container again with the label {ACCEPT_LOSS_LABEL}=true");
+    check_effects(state, rights, RUN_STACK, effects, &consent)
 }
 
 /// Adds the effects that only the nodes of the new tasks show, if one of them can need consent.

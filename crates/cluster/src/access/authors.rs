@@ -220,7 +220,10 @@ pub(crate) fn check_late_volume(state: &State, candidate: Candidate<'_>, name: &
 
 /// Checks that the stack still has the permits for a user's settings that can give root, before the service
 /// gets further work: a run, or more replicas. Its present slots go on without them.
-pub(crate) fn check_late_permits(state: &State, service: &Service) -> Result<(), Refusal> {
+///
+/// # Errors
+/// When a permit has been taken back.
+pub fn check_late_permits(state: &State, service: &Service) -> Result<(), Refusal> {
     if service.spec.author.is_admin() || state.level() < Level::STORED_AUTHORITY {
         return Ok(());
     }

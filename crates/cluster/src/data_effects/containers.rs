@@ -175,7 +175,8 @@ impl Server<'_> {
 }
 
 /// Returns whether the program of a task runs, or starts without a request of a user.
-fn is_serving(task: &Task) -> bool {
+#[must_use]
+pub fn is_serving(task: &Task) -> bool {
     task.desired <= DesiredState::Running
         && !task.is_final()
         && task.status.container.as_ref().is_none_or(|container| container.phase.is_active())

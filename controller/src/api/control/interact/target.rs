@@ -50,18 +50,6 @@ pub(super) fn waits_for_start(what: &What) -> bool {
     )
 }
 
-/// Returns whether an interaction starts the program of a standalone container.
-pub(super) fn starts_container(what: &What) -> bool {
-    match what {
-        What::Start(_) => true,
-        What::Stop(stop) => stop.restart,
-        What::Checkpoint(request) => {
-            matches!(request.action, Some(wharf_proto::v1::checkpoint_action::Action::Start(_)))
-        }
-        _ => false,
-    }
-}
-
 /// Checks that the standalone container `target` can start without a conflict with other nodes. Its own node
 /// cannot check this, because a node only knows its own ports and addresses. Fails if:
 ///
