@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! wharf apply, plan and update; the console; Git sources     plan_stack ──┐
-//! undo; Docker's API; automatic image updates                plan_change ─┴─> create_plan
+//! undo; scale; restart; Docker's API; image updates          plan_change ─┴─> create_plan
 //! ```
 //!
 //! * `requests`: turns a request into the spec that is proposed; `kept_settings`: what an edit leaves alone
@@ -30,6 +30,7 @@ mod image_versions;
 pub(crate) mod kept_settings;
 mod major_versions;
 mod notes;
+mod operations;
 pub mod points;
 mod protections;
 mod requests;
@@ -41,6 +42,7 @@ pub use effects::{check_losses, check_plan, describe_data_effects, needs_consent
 pub use image_reader::ImageReader;
 pub(crate) use image_reader::NodeImages;
 pub(crate) use major_versions::list_major_upgrades;
+pub use operations::plan_operation;
 pub use requests::{StackApplication, prepare_application};
 
 use tokio::sync::oneshot;

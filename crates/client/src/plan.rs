@@ -1,10 +1,10 @@
 //! Asks the cluster for the plan of a change. The client sends what the user has asked for. The controller
 //! decides which images and policies the services keep, and adds all notes.
 
-use crate::{Client, Result, levels::refuse_old_controllers, project::add_data_digests};
+use crate::{Client, ErrorKind, Result, levels::refuse_old_controllers, project::add_data_digests};
 use std::collections::BTreeSet;
 use wharf_compose::Project;
-use wharf_proto::v1::{PlanIntent, PlanStackRequest, PlanStackResponse, StackSpec};
+use wharf_proto::v1::{Operation, PlanIntent, PlanStackRequest, PlanStackResponse, StackSpec};
 
 /// Plan of a stack, with the spec for which it was made.
 #[derive(Clone, Debug)]
@@ -60,6 +60,27 @@ impl Client {
         let (changes, intent) = (Some(changes.clone()), Some(PlanIntent::default()));
         self.request_plan(&PlanStackRequest { changes, intent, show_values, ..PlanStackRequest::default() })
             .await
+    }
+
+    /// Returns what scaling or a restart of services of one stack would change.
+    ///
+    /// # Errors
+    /// As [`Client::call`].
+    pub async fn plan_operation(&self, operation: Operation) -> Result<PlanStackResponse> {
+        self.request_plan(&PlanStackRequest { operation: Some(operation), ..PlanStackRequest::default() })
+            .await
+    }
+
+    /// Returns the plan of an operation that follows at once, or `None` if it is refused. The operation then
+    /// gets its own refusal, which the audit log records, or succeeds at a controller that has no such plans.
+    ///
+    /// # Errors
+    /// If no controller answers.
+    pub async fn try_plan_operation(&self, operation: Operation) -> Result<Option<PlanStackResponse>> {
+        match self.plan_operation(operation).await {
+            Err(error) if error.kind == ErrorKind::Unreachable => Err(error),
+            result => Ok(result.ok()),
+        }
     }
 
     async fn request_stack_plan(

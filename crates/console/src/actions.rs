@@ -67,6 +67,7 @@ pub(crate) fn execute<'a>(
         "roll-back" => Box::pin(releases::roll_back(visitor, form)),
         "set-image" => Box::pin(stacks::set_image(visitor, form, registry)),
         "scale" => Box::pin(stacks::scale(visitor, form)),
+        "restart" => Box::pin(stacks::restart(visitor, form)),
         "plan-drain" => Box::pin(drains::show_plan(visitor, name)),
         "read-plan" => Box::pin(async move { Ok(Reply::Show(source::load_plan(visitor, name).await)) }),
         "list-updates" => Box::pin(updates::list(visitor, name)),
@@ -123,15 +124,15 @@ async fn make_call(visitor: &Visitor, action: &str, form: &Fields) -> Result<Rep
             visitor.source_api().approve_source(request).await?;
             format!("Deploying {name}.")
         }
-        // A restart of a job runs it, so both actions make the same call.
-        "restart" | "run" => {
+        // A restart of a job runs it.
+        "run" => {
             api.restart_service(RestartServiceRequest {
                 request_id,
                 service: name.clone(),
                 accepts_loss: false,
             })
             .await?;
-            if action == "run" { format!("Running {name}.") } else { format!("Restarting {name}.") }
+            format!("Running {name}.")
         }
         "check-images" => {
             visitor.client().list_new_images("", std::time::Duration::ZERO).await?;

@@ -136,6 +136,9 @@ pub struct Scale {
     /// Scale even if that may damage data, as a second database server on one volume does
     #[arg(long)]
     pub accept_loss: bool,
+    /// Print the plan, and change nothing
+    #[arg(long)]
+    pub dry_run: bool,
     /// Exit immediately instead of waiting until the tasks run
     #[arg(short, long)]
     pub detach: bool,

@@ -416,6 +416,9 @@ pub struct Restart {
     /// On a full disk, delete the files outside of volumes with which a service fills it
     #[arg(long)]
     pub accept_loss: bool,
+    /// Print the plan, and change nothing
+    #[arg(long)]
+    pub dry_run: bool,
     /// Accepted as in the commands that ask; a restart never asks
     #[arg(short = 'y', long = "yes", hide = true)]
     _yes: bool,

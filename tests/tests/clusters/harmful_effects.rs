@@ -229,6 +229,23 @@ fn the_start_of_an_existing_container_does_no_harm() {
 }
 
 #[test]
+fn scaling_and_restarts_show_their_plan() {
+    let shop = Shop::start();
+    let tasks = shop.list_tasks();
+    let scaling = join_words(&shop.run("scale shop/db=2 --dry-run"));
+    assert!(scaling.contains("~ scale shop/db") && scaling.contains("deploy.replicas: 1 -> 2"), "{scaling}");
+    expect_refusals(&[scaling], Effect::SecondDatabase.describe());
+    let restart = join_words(&shop.run("restart shop/ --dry-run"));
+    assert!(restart.contains("~ restart shop/app ~ restart shop/db"), "{restart}");
+    assert_eq!(shop.list_tasks(), tasks);
+
+    let restart = join_words(&shop.run("restart shop/app"));
+    assert!(restart.contains("Stack shop: ~ restart shop/app"), "{restart}");
+    assert!(!restart.contains("Warning") && !restart.contains("Note"), "{restart}");
+    assert_ne!(shop.list_tasks(), tasks);
+}
+
+#[test]
 fn an_undo_does_no_harm() {
     let shop = Shop::start();
     check_column(&shop, Column::Undo, &clients::Undo(&shop));

@@ -17,7 +17,11 @@ use wharf_proto::v1::{PlanStackRequest, PlanStackResponse, PlannedOmission};
 /// Returns what applying the requested spec would change, without changing anything.
 pub(super) async fn plan_stack(call: &Call, request: PlanStackRequest) -> Result<PlanStackResponse, Status> {
     let state = call.read_latest().await?.state;
-    plans::plan_stack(&call.to_requester(), &NodeImages::for_call(call), &state, request).await
+    let (requester, images) = (call.to_requester(), NodeImages::for_call(call));
+    if let Some(operation) = &request.operation {
+        return Box::pin(plans::plan_operation(&requester, &images, &state, operation)).await;
+    }
+    plans::plan_stack(&requester, &images, &state, request).await
 }
 
 /// Returns what a change would do to `state`.

@@ -118,10 +118,6 @@ pub(super) async fn scale_services(
         .collect::<Result<_, Status>>()?;
     let command = Command::ScaleServices { replicas };
     let before = call.published.state();
-    if request.is_dry_run {
-        call.check(&before, &command)?;
-        return Ok(WriteResponse { notes: list_notes(call, &before, &command), ..WriteResponse::default() });
-    }
     if !request.accepts_loss {
         let checked = check_losses(call, &before, &command, /* omission */ None).await;
         checked.map_err(|status| call.record_failure(audit::describe_command(&before, &command), status))?;

@@ -1,4 +1,4 @@
-//! Stops, starts and removes stacks, and changes the image and the number of tasks of a service.
+//! Stops, starts and removes stacks, and restarts, scales and updates a service.
 
 use futures::future::join_all;
 use maud::html;
@@ -9,8 +9,8 @@ use wharf_proto::{
     display::{service_image, strip_digest},
     remarks::list_remarks,
     v1::{
-        ApplyStackRequest, GetRequest, Kind, PlanStackResponse, RemoveStackRequest, ScaleServicesRequest,
-        Service, Stack, StackSpec,
+        ApplyStackRequest, GetRequest, Kind, Operation, PlanStackResponse, RemoveStackRequest,
+        RestartServiceRequest, ScaleServicesRequest, Service, Stack, StackSpec,
     },
 };
 use wharf_units::text::clean_message;
@@ -107,10 +107,7 @@ pub(super) async fn set_image(visitor: &Visitor, form: &Fields, registry: Option
                 return Ok(ask(&warnings, "set-image", &fields, "Update nevertheless"));
             }
             apply_changes(visitor, changes, version, accepts_loss).await?;
-            let mut text = format!("Updating {name} to {}.", strip_digest(&pinned));
-            let notes = list_remarks(&plan).into_iter().filter(|remark| !remark.kind.is_harmful());
-            text.extend(notes.map(|remark| format!(" {}: {}.", remark.heading, remark.text)));
-            text
+            format!("Updating {name} to {}.{}", strip_digest(&pinned), join_notes(&plan))
         }
         None => format!("{name} has this image already."),
     };
@@ -122,24 +119,60 @@ pub(super) async fn set_image(visitor: &Visitor, form: &Fields, registry: Option
 pub(super) async fn scale(visitor: &Visitor, form: &Fields) -> Result<Reply> {
     let name = form.get("name");
     let replicas: u32 = parse_number(form, "replicas")?;
-    let accepts_loss = !form.get("accept-loss").is_empty();
-    let create_request = |is_dry_run| ScaleServicesRequest {
-        request_id: request_id(),
-        replicas: [(name.to_owned(), replicas)].into(),
-        accepts_loss,
-        is_dry_run,
-    };
-    if !accepts_loss {
-        let response = visitor.api().scale_services(create_request(/* is_dry_run */ true)).await?;
-        let plan = PlanStackResponse { notes: response.into_inner().notes, ..PlanStackResponse::default() };
-        let warnings = list_warnings(&plan);
-        if !warnings.is_empty() {
-            let fields = [("name", name), ("replicas", form.get("replicas")), ("accept-loss", "on")];
-            return Ok(ask(&warnings, "scale", &fields, "Scale nevertheless"));
-        }
+    let replicas_by_name = [(name.to_owned(), replicas)];
+    let operation = Operation { replicas: replicas_by_name.clone().into(), ..Operation::default() };
+    let plan = visitor.client().try_plan_operation(operation).await?.unwrap_or_default();
+    let fields = [("name", name), ("replicas", form.get("replicas"))];
+    if let Some(question) = ask_about(&plan, form, "scale", &fields, "Scale nevertheless") {
+        return Ok(question);
     }
-    visitor.api().scale_services(create_request(/* is_dry_run */ false)).await?;
-    Ok(Reply::done(&format!("Scaling {name} to {}.", count(replicas, "task"))))
+    let request = ScaleServicesRequest {
+        request_id: request_id(),
+        replicas: replicas_by_name.into(),
+        accepts_loss: !form.get("accept-loss").is_empty(),
+    };
+    visitor.api().scale_services(request).await?;
+    Ok(Reply::done(&format!("Scaling {name} to {}.{}", count(replicas, "task"), join_notes(&plan))))
+}
+
+/// Replaces the tasks of a service, as `wharf restart` does.
+pub(super) async fn restart(visitor: &Visitor, form: &Fields) -> Result<Reply> {
+    let (client, name) = (visitor.client(), form.get("name"));
+    let operation = Operation { restarted: vec![name.to_owned()], ..Operation::default() };
+    let plan = client.try_plan_operation(operation).await?.unwrap_or_default();
+    if let Some(question) = ask_about(&plan, form, "restart", &[("name", name)], "Restart nevertheless") {
+        return Ok(question);
+    }
+    let request = RestartServiceRequest {
+        request_id: request_id(),
+        service: name.to_owned(),
+        accepts_loss: !form.get("accept-loss").is_empty(),
+    };
+    visitor.api().restart_service(request).await?;
+    let dependents = plan.changes.iter().map(|change| change.service.as_str()).filter(|other| *other != name);
+    let names = Vec::from_iter(std::iter::once(name).chain(dependents)).join(", ");
+    Ok(Reply::done(&format!("Restarting {names}.{}", join_notes(&plan))))
+}
+
+/// Returns the question about the warnings of an operation's plan, unless `form` has the answer.
+fn ask_about(
+    plan: &PlanStackResponse,
+    form: &Fields,
+    action: &str,
+    fields: &[(&str, &str)],
+    label: &str,
+) -> Option<Reply> {
+    let warnings = list_warnings(plan);
+    let consent = if plan.has_unshown_loss { "accept-loss" } else { "warned" };
+    let is_answered = !form.get(consent).is_empty() || !form.get("accept-loss").is_empty();
+    let fields = Vec::from_iter(fields.iter().copied().chain([(consent, "on")]));
+    (!warnings.is_empty() && !is_answered).then(|| ask(&warnings, action, &fields, label))
+}
+
+/// Returns the harmless remarks of a plan, each after a space.
+fn join_notes(plan: &PlanStackResponse) -> String {
+    let notes = list_remarks(plan).into_iter().filter(|remark| !remark.kind.is_harmful());
+    Vec::from_iter(notes.map(|remark| format!(" {}: {}.", remark.heading, remark.text))).concat()
 }
 
 /// Returns what a user has to read before a plan is carried out.

@@ -8,13 +8,16 @@ use crate::{
     interact::open_session,
     names::{self, ResolvedName},
     output::{advise_wharf, print_line},
-    steps::follow::{self, Scope},
+    steps::{
+        follow::{self, Scope},
+        stacks::plan::show_operation,
+    },
 };
 use std::{collections::BTreeSet, time::Duration};
 use tokio::time::timeout;
 use wharf_cluster::model::RUN_STACK;
 use wharf_proto::v1::{
-    GetRequest, Interaction, Kind, RestartTasksRequest, Service, StopContainer, interaction::What,
+    GetRequest, Interaction, Kind, Operation, RestartTasksRequest, Service, StopContainer, interaction::What,
 };
 
 /// Replaces single tasks, and the tasks of services. Waits until the new tasks run. A standalone container
@@ -53,6 +56,12 @@ pub(crate) async fn restart(client: &Client, args: Restart, wait_timeout: Durati
             .any(|task| (task.name == *name || task.id == *name) && containers.contains(&task.service))
     };
     single_tasks.retain(|name| !is_container_task(name));
+    let operation = Operation { restarted: services.clone(), ..Operation::default() };
+    show_operation(client, operation, args.dry_run).await?;
+    if args.dry_run {
+        let mut others = single_tasks.iter().chain(&containers);
+        return others.try_for_each(|name| print_line(&format!("{name} would restart")));
+    }
 
     // The services whose new tasks are awaited. The wait ignores the failures that `before` records.
     let followed: Vec<String> =

@@ -15,6 +15,7 @@ use crate::{
     steps::{
         follow::{self, Scope},
         sources,
+        stacks::plan::show_operation,
         versions::{VersionDetails, get_image, get_service, is_requested_rollback, version_table},
     },
 };
@@ -31,7 +32,7 @@ use wharf_cluster::{
     diff::Disclosure,
     model::{MASK, ReleaseOutcome, RolloutState},
 };
-use wharf_proto::v1::{PromoteRolloutRequest, Service, TemplateVersion};
+use wharf_proto::v1::{Operation, PromoteRolloutRequest, Service, TemplateVersion};
 use wharf_units::text::clean_output_line;
 
 /// Runs a subcommand of `wharf rollout`.
@@ -97,6 +98,8 @@ pub(crate) async fn run(client: &Client, command: RolloutCommand, wait_timeout: 
         RolloutCommand::Restart { service, detach } => {
             let service = names::resolve_service(client, &service).await?;
             let before = follow::record_state_of_services(client, std::slice::from_ref(&service)).await?;
+            let operation = Operation { restarted: vec![service.clone()], ..Operation::default() };
+            show_operation(client, operation, /* is_dry_run */ false).await?;
             client.restart_services(std::slice::from_ref(&service)).await?;
             if detach {
                 return Ok(());

@@ -8,11 +8,11 @@ use crate::{
     steps::{
         follow::{self, Scope},
         losses,
-        stacks::plan::print_warnings,
+        stacks::plan::show_operation,
     },
 };
 use std::{collections::BTreeMap, time::Duration};
-use wharf_proto::v1::ScaleServicesRequest;
+use wharf_proto::v1::{Operation, ScaleServicesRequest};
 
 /// Sets the number of replicas of services, and waits until the tasks run.
 ///
@@ -29,17 +29,16 @@ pub(crate) async fn scale(client: &Client, args: Scale, wait_timeout: Duration) 
     let scaled: Vec<String> = replicas.keys().cloned().collect();
     let emptied: Vec<&str> =
         scaled.iter().filter(|name| replicas.get(*name) == Some(&0)).map(String::as_str).collect();
+    let operation = Operation { replicas: replicas.clone(), ..Operation::default() };
+    show_operation(client, operation, args.dry_run).await?;
     losses::report_own_files(client, &emptied).await;
+    if args.dry_run {
+        return Ok(());
+    }
     // The wait below ignores the rollouts and failures from before the change.
     let before = follow::record_state_of_services(client, &scaled).await?;
-    let request = ScaleServicesRequest {
-        request_id: request_id(),
-        replicas,
-        accepts_loss: args.accept_loss,
-        is_dry_run: false,
-    };
-    let response = client.write(request, async |mut api, request| api.scale_services(request).await).await?;
-    print_warnings(&response.notes);
+    let request = ScaleServicesRequest { request_id: request_id(), replicas, accepts_loss: args.accept_loss };
+    client.write(request, async |mut api, request| api.scale_services(request).await).await?;
     if args.detach {
         return Ok(());
     }

@@ -7,12 +7,15 @@ use crate::{
     output::{self, Style},
     steps::follow::list_stack_services,
 };
-use std::io::{IsTerminal, Write as _, stderr, stdout};
+use std::{
+    collections::BTreeMap,
+    io::{IsTerminal, Write as _, stderr, stdout},
+};
 use wharf_compose::Project;
 use wharf_proto::{
     plan_text::format_plan,
     plans::{describe_unshown_losses, has_changes},
-    v1::{PlanIntent, PlanStackResponse, PlannedNote, Service, StackSpec},
+    v1::{Operation, PlanIntent, PlanStackResponse, PlannedNote, Service, StackSpec},
 };
 use wharf_units::text::clean_message_line;
 
@@ -76,6 +79,33 @@ pub(crate) async fn add_restarts(
     let restarted = list_restarts(client, spec, plan, needs_restart).await?;
     for change in plan.changes.iter_mut().filter(|change| restarted.contains(&change.service)) {
         "restart".clone_into(&mut change.action);
+    }
+    Ok(())
+}
+
+/// Shows the plan of scaling or a restart for each stack. Only a dry run has the placements, and uses
+/// standard output.
+///
+/// # Errors
+/// If no controller answers, or refuses a dry run.
+pub(crate) async fn show_operation(client: &Client, whole: Operation, is_dry_run: bool) -> Result<()> {
+    let get_stack = |name: &str| name.split_once('/').unwrap_or_default().0.to_owned();
+    let mut stacks: BTreeMap<String, Operation> = BTreeMap::new();
+    for (name, number) in whole.replicas {
+        stacks.entry(get_stack(&name)).or_default().replicas.insert(name, number);
+    }
+    for name in whole.restarted {
+        stacks.entry(get_stack(&name)).or_default().restarted.push(name);
+    }
+    for (stack, operation) in stacks {
+        if is_dry_run {
+            print_plan(&stack, &client.plan_operation(operation).await?)?;
+        } else if let Some(mut plan) = client.try_plan_operation(operation).await?
+            && !plan.changes.is_empty()
+        {
+            plan.placements.clear();
+            mention_plan(&stack, &plan);
+        }
     }
     Ok(())
 }

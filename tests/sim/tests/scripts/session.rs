@@ -144,11 +144,7 @@ impl Session {
                 let response = write_request!(
                     client,
                     scale_services,
-                    ScaleServicesRequest {
-                        replicas: replicas,
-                        accepts_loss: *accept_loss,
-                        is_dry_run: false
-                    }
+                    ScaleServicesRequest { replicas: replicas, accepts_loss: *accept_loss }
                 );
                 for note in response.notes {
                     *output += &format!("{}: {}: {}\n", note.severity, note.service, note.text);
