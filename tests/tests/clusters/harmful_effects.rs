@@ -11,7 +11,7 @@ use wharf_tests::{fetch, wait_for, wait_until};
 
 use Cell::{Avoided, Closed, Impossible, Refused, RefusedAs, Stopped};
 use Limit::{ChangesOnlyImages, ReadsNoFiles};
-use shop::Shop;
+use shop::{Project, Shop};
 
 /// Harm that a change of the stack would do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -243,6 +243,18 @@ fn scaling_and_restarts_show_their_plan() {
     assert!(restart.contains("Stack shop: ~ restart shop/app"), "{restart}");
     assert!(!restart.contains("Warning") && !restart.contains("Note"), "{restart}");
     assert_ne!(shop.list_tasks(), tasks);
+}
+
+#[test]
+fn an_earlier_image_is_refused_with_the_way_back_only_if_there_is_a_point() {
+    let shop = Shop::start();
+    let refuse = || join_words(&shop.run_in(&Project::with(Effect::EarlierImage), "apply --yes"));
+    let without_point = refuse();
+    assert!(!without_point.contains("--with-data"), "{without_point}");
+    shop.deploy(&Project { database: "postgres:17.5", ..Project::default() });
+    let with_point = refuse();
+    assert!(with_point.contains("wharf rollout undo shop --with-data"), "{with_point}");
+    expect_refusals(&[without_point, with_point], Effect::EarlierImage.describe());
 }
 
 #[test]

@@ -270,16 +270,10 @@ pub(super) fn add_to_plan(
     for effect in effects {
         let service =
             if effect.service.service.is_empty() { stack.to_owned() } else { effect.service.to_string() };
-        let mut text = effect.describe(state, &is_readable);
-        let is_earlier_image =
-            matches!(effect.kind, EffectKind::AnotherImage { .. }) && !effect.is_shown_by_file;
-        if is_earlier_image && stack != RUN_STACK {
-            text =
-                format!("{text}; to go back with the earlier data: wharf rollout undo {stack} --with-data");
-        }
+        let text = effect.describe(state, &is_readable);
         let is_shown_by_file =
             effect.is_shown_by_file && !omission.as_ref().is_some_and(|omission| hides(omission, &effect));
-        let severity = if is_shown_by_file { weigh_effect(state, &effect) } else { Some(Severity::Danger) };
+        let severity = if is_shown_by_file { weigh_effect(&effect) } else { Some(Severity::Danger) };
         plan.has_unshown_loss |= !is_shown_by_file;
         if effect.cuts_off() {
             cut_off.insert(service.clone());

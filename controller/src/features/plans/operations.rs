@@ -90,7 +90,7 @@ fn keep_own_effects(state: &State, stack: &str, plan: &mut PlanStackResponse) {
     let stopped = BTreeSet::from_iter(state.list_stopped_services(stack).map(|own| own.name.to_string()));
     let restart = DifferenceKind::Restart.keyword();
     for change in &mut plan.changes {
-        if change.action == "update" && change.settings.iter().all(|setting| setting.kind == restart) {
+        if matches!(change.settings.as_slice(), [only] if only.kind == restart) {
             *change = describe_restart(change.service.clone());
         } else if change.action == "scale" && stopped.contains(&change.service) {
             change.tasks = 0;

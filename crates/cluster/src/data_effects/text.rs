@@ -140,9 +140,7 @@ impl DataEffect {
             }
             EffectKind::OtherStack { is_in_use: true, .. } => {
                 format!(
-                    "it does not get the data in {target} that its namesake in another stack has in {data}; if that \
-                     is this project under its former name, remove that stack without its volumes, and {} there",
-                    self.advise_mount(state)
+                    "it does not get the data in {target} that its namesake in another stack has in {data}"
                 )
             }
             EffectKind::OtherStack { is_in_use: false, .. } => format!(
@@ -176,8 +174,20 @@ impl DataEffect {
                  in {data}; try again, or {} there",
                 self.advise_mount(state)
             ),
-            EffectKind::AnotherImage { before, after } => describe_images(before, after, &data),
+            EffectKind::AnotherImage { before, after } => {
+                describe_images(before, after, &data) + &self.advise_return(state)
+            }
         }
+    }
+
+    /// Returns the way to the earlier data for an earlier image, if a restore point has that data.
+    fn advise_return(&self, state: &State) -> String {
+        let stack = &self.service.stack;
+        let mut points = state.stack(stack).into_iter().flat_map(|stack| stack.list_points());
+        if self.is_shown_by_file || !points.any(|(_, point)| point.is_kept() && point.covers(&self.data)) {
+            return String::new();
+        }
+        format!("; to go back with the earlier data: wharf rollout undo {stack} --with-data")
     }
 
     /// Returns the edit of a Compose file with which a service mounts the data.

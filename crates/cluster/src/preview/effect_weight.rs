@@ -3,27 +3,15 @@
 use crate::{
     data_effects::{DataEffect, EffectKind},
     model::note::Severity,
-    state::State,
 };
 
-/// Returns the weight of an effect on data, or `None` if it needs no note. `state` is that before the
-/// change.
+/// Returns the weight of an effect that the file shows, or `None` if it does no harm: a copy beside a running
+/// stack, or an image that may start on the data.
 #[must_use]
-pub fn weigh_effect(state: &State, effect: &DataEffect) -> Option<Severity> {
+pub fn weigh_effect(effect: &DataEffect) -> Option<Severity> {
     Some(match &effect.kind {
-        EffectKind::OtherStack { is_in_use: true, .. } | EffectKind::TakenOver { .. } => Severity::Note,
-        EffectKind::AnotherImage { after, .. } => {
-            // The plan shows an ordinary update as a difference, and many applications with uploads get
-            // one each day. It shows no image of a service that is created, nor that an image returns.
-            let is_update = state.service_named(&effect.service).is_some_and(|service| {
-                let mut templates = service.templates.values();
-                !templates.any(|template| *template.spec.container.image == **after)
-            });
-            if is_update {
-                return None;
-            }
-            Severity::Warning
-        }
+        EffectKind::OtherStack { is_in_use: true, .. } | EffectKind::AnotherImage { .. } => return None,
+        EffectKind::TakenOver { .. } => Severity::Note,
         EffectKind::MoreTasks { .. }
         | EffectKind::UnreadImage { .. }
         | EffectKind::LeftOnNodes
