@@ -1,10 +1,10 @@
-//! Recognizes well-known databases, and their new major versions. Such a version refuses the earlier data, or
-//! converts it for good.
+//! Recognizes the servers and new major versions of databases. Such a version refuses the earlier data,
+//! or converts it for good.
 
 use std::fmt;
 
 use crate::{
-    model::{ContainerSpec, ImageParts, find_program},
+    model::{ContainerSpec, ImageParts, Numbering, find_numbering, find_program, is_database},
     versions::Version,
 };
 
@@ -24,34 +24,6 @@ const SERVER_COMMANDS: [&str; 12] = [
     "valkey-server",
 ];
 
-/// Way in which a database numbers its major versions.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Numbering {
-    /// One number, but two before version 10.
-    Postgres,
-    /// An extension of PostgreSQL, whose tags have a word such as `pg17`.
-    PostgresExtension,
-    /// This many numbers.
-    Leading(usize),
-}
-
-fn find_numbering(image: &str) -> Option<Numbering> {
-    Some(match find_program(image) {
-        "postgres" | "postgresql" | "postgis" => Numbering::Postgres,
-        "pgvector" | "pgvecto-rs" | "timescaledb" | "timescaledb-ha" => Numbering::PostgresExtension,
-        "mysql" | "mariadb" | "percona-server" | "mongo" | "mongodb" => Numbering::Leading(2),
-        "redis" | "valkey" | "elasticsearch" | "opensearch" | "influxdb" | "couchdb" | "cassandra" => {
-            Numbering::Leading(1)
-        }
-        _ => return None,
-    })
-}
-
-/// Returns whether `image` is a well-known database.
-pub(crate) fn is_database(image: &str) -> bool {
-    find_numbering(image).is_some()
-}
-
 /// Returns whether a container starts the server of a well-known database, and not a tool of its image.
 #[must_use]
 pub fn runs_database_server(container: &ContainerSpec) -> bool {
@@ -70,34 +42,32 @@ pub(crate) fn is_postgres(image: &str) -> bool {
     matches!(find_numbering(image), Some(Numbering::Postgres | Numbering::PostgresExtension))
 }
 
-impl Numbering {
-    /// Returns how many numbers the major version has that begins with `numbers`.
-    fn count_numbers(self, numbers: &[u64]) -> usize {
-        match self {
-            Numbering::Postgres if numbers.first().is_some_and(|first| *first < 10) => 2,
-            Numbering::Postgres | Numbering::PostgresExtension => 1,
-            Numbering::Leading(count) => count,
-        }
+/// Returns how many numbers the major version has that begins with `numbers`.
+fn count_numbers(numbering: Numbering, numbers: &[u64]) -> usize {
+    match numbering {
+        Numbering::Postgres if numbers.first().is_some_and(|first| *first < 10) => 2,
+        Numbering::Postgres | Numbering::PostgresExtension => 1,
+        Numbering::Leading(count) => count,
     }
+}
 
-    /// Returns the numbers of the major version in a tag or a version, as far as it has them.
-    fn parse_major(self, text: &str) -> Vec<u64> {
-        if self == Numbering::PostgresExtension {
-            let numbers = text.split(['-', '.']).filter_map(|word| word.strip_prefix("pg")?.parse().ok());
-            return numbers.take(1).collect();
-        }
-        let mut numbers = Version::parse(text).map(|found| found.list_numbers().to_vec()).unwrap_or_default();
-        numbers.truncate(self.count_numbers(&numbers));
-        numbers
+/// Returns the numbers of the major version in a tag or a version, as far as it has them.
+fn parse_major(numbering: Numbering, text: &str) -> Vec<u64> {
+    if numbering == Numbering::PostgresExtension {
+        let numbers = text.split(['-', '.']).filter_map(|word| word.strip_prefix("pg")?.parse().ok());
+        return numbers.take(1).collect();
     }
+    let mut numbers = Version::parse(text).map(|found| found.list_numbers().to_vec()).unwrap_or_default();
+    numbers.truncate(count_numbers(numbering, &numbers));
+    numbers
 }
 
 /// Returns whether `image` is a database whose tag does not tell its major version, such as `mysql:8`.
 #[must_use]
 pub fn hides_major_version(image: &str) -> bool {
     find_numbering(image).is_some_and(|numbering| {
-        let major = numbering.parse_major(ImageParts::split(image).tag);
-        major.len() < numbering.count_numbers(&major)
+        let major = parse_major(numbering, ImageParts::split(image).tag);
+        major.len() < count_numbers(numbering, &major)
     })
 }
 
@@ -138,9 +108,9 @@ pub fn find_major_upgrade(images: [(&str, &str); 2]) -> Option<MajorUpgrade> {
         return None;
     }
     let [before, after] = images.map(|(image, version)| {
-        let of_tag = numbering.parse_major(ImageParts::split(image).tag);
+        let of_tag = parse_major(numbering, ImageParts::split(image).tag);
         // The image of an extension names the version of PostgreSQL.
-        let named = if is_postgres(image) { Numbering::Postgres } else { numbering }.parse_major(version);
+        let named = parse_major(if is_postgres(image) { Numbering::Postgres } else { numbering }, version);
         if named.len() > of_tag.len() && named.starts_with(&of_tag) { named } else { of_tag }
     });
     let known = before.len().min(after.len());

@@ -2,7 +2,7 @@
 
 use crate::model::{
     ALLOW_LABEL, AddressRange, AllowedSources, ContainerSpec, Port, PortMode, PortRange, Protocol,
-    ServiceSpec, Subnet, ipv6_of, keywords::Keyword,
+    ServiceSpec, Subnet, ipv6_of, is_database, keywords::Keyword,
 };
 use std::{collections::BTreeSet, fmt, net::IpAddr};
 
@@ -27,6 +27,9 @@ const DATABASES: [u16; 16] = [
     28015, // RethinkDB
 ];
 
+/// Usual ports of web interfaces, which stay open in the container of a database.
+const WEB_PORTS: [u16; 4] = [80, 443, 8080, 8443];
+
 /// Returns whether a port of a container is the usual one of a database or cache.
 pub(crate) fn is_database_port(port: u16) -> bool {
     DATABASES.contains(&port)
@@ -39,22 +42,26 @@ impl Port {
         address.is_some_and(|address| address.is_loopback())
     }
 
-    /// Returns whether the port lets other machines reach the usual port of a database.
-    fn exposes_database(&self) -> bool {
-        self.protocol == Protocol::Tcp && is_database_port(self.target) && !self.is_loopback()
+    /// Returns whether the port lets other machines reach a database. The image of a well-known one may be
+    /// configured to listen at any port.
+    fn exposes_database(&self, image: &str) -> bool {
+        let is_moved = || is_database(image) && !WEB_PORTS.contains(&self.target);
+        self.protocol == Protocol::Tcp && !self.is_loopback() && (is_database_port(self.target) || is_moved())
     }
 }
 
-/// Returns the ports of a container that are published, and are the usual ones of databases.
+/// Returns the ports of a container that are published, and lead to a database.
 pub(crate) fn list_database_ports(container: &ContainerSpec) -> BTreeSet<u16> {
-    container.ports.iter().filter(|port| port.exposes_database()).map(|port| port.target).collect()
+    let image = container.get_image_name();
+    container.ports.iter().filter(|port| port.exposes_database(image)).map(|port| port.target).collect()
 }
 
 impl ServiceSpec {
     /// Returns the ports for which nothing but a firewall says who may connect.
     pub(crate) fn list_unlimited_ports(&self) -> Vec<&Port> {
         let ports = self.template.container.ports.iter().filter(|_| self.allowed_sources.is_empty());
-        ports.filter(|port| !port.is_loopback() && !port.exposes_database()).collect()
+        let image = self.template.container.get_image_name();
+        ports.filter(|port| !port.is_loopback() && !port.exposes_database(image)).collect()
     }
 
     /// Returns the published database ports of the container, unless the service names its clients.
@@ -86,7 +93,7 @@ pub struct Exposure {
 }
 
 impl Exposure {
-    fn new(port: &Port, allowed: &AllowedSources, open_databases: &BTreeSet<u16>) -> Self {
+    fn new(port: &Port, image: &str, allowed: &AllowedSources, open_databases: &BTreeSet<u16>) -> Self {
         let address = port.host_ip.as_deref().and_then(|address| address.parse::<IpAddr>().ok());
         Exposure {
             targets: port.target.into(),
@@ -96,7 +103,7 @@ impl Exposure {
             address: address.filter(|address| port.mode == PortMode::Host && !address.is_unspecified()),
             limit: allowed.find_limit(port.target),
             is_private: allowed.is_empty()
-                && port.exposes_database()
+                && port.exposes_database(image)
                 && !open_databases.contains(&port.target),
         }
     }
@@ -203,10 +210,11 @@ fn merge_consecutive(ports: impl Iterator<Item = Exposure>) -> Vec<Exposure> {
 #[must_use]
 pub fn list_exposures(
     ports: &[Port],
+    image: &str,
     allowed: &AllowedSources,
     open_databases: &BTreeSet<u16>,
 ) -> Vec<Exposure> {
-    merge_consecutive(ports.iter().map(|port| Exposure::new(port, allowed, open_databases)))
+    merge_consecutive(ports.iter().map(|port| Exposure::new(port, image, allowed, open_databases)))
 }
 
 /// Returns the ports that a change opens without a limit of its own. `before` is `None` for a new service.
@@ -218,8 +226,9 @@ pub fn list_opened_ports(
 ) -> Vec<Exposure> {
     let list_public = |spec: &ServiceSpec| -> Vec<Exposure> {
         let ports = spec.template.container.ports.iter();
+        let image = spec.template.container.get_image_name();
         ports
-            .map(|port| Exposure::new(port, &spec.allowed_sources, open_databases))
+            .map(|port| Exposure::new(port, image, &spec.allowed_sources, open_databases))
             .filter(Exposure::is_public)
             .collect()
     };
@@ -249,8 +258,14 @@ pub fn warn_of_allowed_containers(spec: &ServiceSpec, pool: Subnet) -> Option<St
     let mut ranges = ports.filter_map(|port| spec.allowed_sources.find_limit(port.target)).flatten();
     // Whoever allows all addresses also means containers.
     let range = ranges.find(|range| range.prefix_length() > 0 && overlaps(range))?;
+    let is_address = range == AddressRange::from(range.first());
+    let advice = if is_address {
+        "if it belongs to a machine, choose another pool with wharf network pool"
+    } else {
+        "name a narrower range"
+    };
     Some(format!(
         "the allowed range {range} overlaps the addresses of containers ({pool}), so containers of other stacks \
-         can connect to its ports: name a narrower range"
+         can connect to its ports: {advice}"
     ))
 }

@@ -32,6 +32,7 @@ mod container;
 mod controller;
 mod csi;
 mod data;
+mod database_image;
 mod default_restart;
 mod delegate;
 mod deleted_volume;
@@ -130,6 +131,7 @@ pub use csi::{
     CsiPlugin, CsiRefusal, CsiRole, CsiScope, CsiSharing, CsiSpec, CsiVolume, Topology,
 };
 pub use data::{DataFinding, DataId, DataMount, DataObservation, DataRecord, DataWriter, MAX_DATA_WRITERS};
+pub use database_image::{Numbering, find_numbering, is_database};
 pub use default_restart::RestartOrigin;
 pub use delegate::Delegate;
 pub use deleted_volume::{

@@ -47,7 +47,10 @@ fn describe_service(service: &Service) -> std::result::Result<Vec<String>, Inval
         container.ports.iter().cloned().map(convert_port).collect::<std::result::Result<Vec<_>, _>>()?;
     let open_databases =
         service.open_database_ports.iter().filter_map(|port| u16::try_from(*port).ok()).collect();
-    let exposures = list_exposures(&ports, &parse_allowed_sources(&spec.allowed_sources)?, &open_databases);
+    let name_of_image = container.lifecycle.as_ref().map(|lifecycle| lifecycle.image_name.as_str());
+    let image = name_of_image.filter(|name| !name.is_empty()).unwrap_or(&container.image);
+    let exposures =
+        list_exposures(&ports, image, &parse_allowed_sources(&spec.allowed_sources)?, &open_databases);
     Ok(exposures.iter().map(|exposure| format!("open: {name}: {exposure}")).collect())
 }
 

@@ -110,7 +110,10 @@ async fn confirm_open_ports(client: &Client, yes: bool) -> Result<()> {
     lines.iter().try_for_each(|line| print_line(line))?;
     let question = "These ports stay open, and are problems until you decide about them. Finish the upgrade?";
     let confirmed = confirm(question, yes).await;
-    confirmed.map_err(|failure| advise(failure, "The upgrade is not finished. To continue, run it again"))
+    // The usual message of a declined question says that nothing was changed.
+    let message =
+        "The upgrade is not finished. To continue, run it again, and confirm or give --yes".to_owned();
+    confirmed.map_err(|failure| Failure { message, ..failure })
 }
 
 /// Locks the cluster, and returns the lock and the steps in the order in which they have to run.

@@ -9,14 +9,19 @@ use wharf_cluster::model::{ClosedPorts, NodeDescription, Platform, PortRange, Pr
 impl From<&ClosedPorts> for v1::ClosedPorts {
     fn from(closed: &ClosedPorts) -> Self {
         let ports = v1::PortRange { first: closed.ports.first.into(), last: closed.ports.last.into() };
-        v1::ClosedPorts { ports: Some(ports), is_udp: closed.protocol == Protocol::Udp }
+        v1::ClosedPorts {
+            ports: Some(ports),
+            is_udp: closed.protocol == Protocol::Udp,
+            is_denied: closed.is_denied,
+        }
     }
 }
 
 fn read_closed_ports(message: &v1::ClosedPorts) -> Option<ClosedPorts> {
     let range = message.ports.as_ref()?;
     let ports = PortRange { first: range.first.try_into().ok()?, last: range.last.try_into().ok()? };
-    Some(ClosedPorts { protocol: if message.is_udp { Protocol::Udp } else { Protocol::Tcp }, ports })
+    let protocol = if message.is_udp { Protocol::Udp } else { Protocol::Tcp };
+    Some(ClosedPorts { protocol, ports, is_denied: message.is_denied })
 }
 
 impl TryFrom<v1::NodeDescription> for NodeDescription {

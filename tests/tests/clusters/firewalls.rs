@@ -178,6 +178,14 @@ fn ufw_holds_for_published_ports() {
     site.expect_open(&site.cluster.add_host("guest", 91), &PORTS, &PORTS[..2]);
     site.expect_open(&site.office, &PORTS[2..4], &PORTS[2..3]);
 
+    firewalls.run("ufw prepend deny 8091/tcp");
+    let denied = site
+        .cluster
+        .write_file("denied.yaml", &site.create_stack("admin: {<<: *service, ports: ['8091:80']}"));
+    let plan = || site.cluster.run_err(&["apply", "--yes", "-f", &denied]).1;
+    let refusal = wait_until("the rule is known", 60, plan, |text| text.contains("denies"));
+    assert!(!refusal.contains("wharf-allow"), "{refusal}");
+
     firewalls.run("ufw prepend deny from 10.88.0.88/29; ufw prepend deny from fd00:88::90; ufw reload");
     site.expect_open(&site.home, &PORTS[..4], &[]);
     site.expect_open(&site.office, &PORTS[..2], &PORTS[..2]);

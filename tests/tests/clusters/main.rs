@@ -136,6 +136,7 @@ mod tutorials;
 mod undos;
 mod untrusted_layers;
 mod unusual_files;
+mod upgrade_question;
 mod volume_backups;
 mod volume_copies;
 mod volume_limits;

@@ -270,3 +270,29 @@ volumes: {{rows: }}
     cluster.run_line(&format_apply(&first));
     expect_parts(&cluster.run_line("rollout history shop"), &["rolled back", "down"]);
 }
+
+#[test]
+fn a_version_that_fails_soon_after_a_long_migration_is_not_good() {
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
+    let create_stack = |tag: &str| {
+        format!(
+            "name: shop
+services:
+  db:
+    image: {}
+    command: [sh, -c, 'echo row >>/data/rows; grep -q 2 /etc/version || exec httpd -f -p 80;
+      sleep 7; httpd -p 80; sleep 2; exit 1']
+    restart: always
+    stop_signal: SIGKILL
+    ports: ['8000:80']
+    volumes: ['rows:/data']
+volumes: {{rows: }}
+",
+            import_busybox(&cluster, tag)
+        )
+    };
+    cluster.apply(&create_stack("1"));
+    let file = cluster.write_file("update.yaml", &create_stack("2"));
+    let (_, output) = cluster.run_err(&["apply", "--yes", "-f", &file]);
+    expect_parts(&output, &["wharf rollout undo shop --with-data"]);
+}

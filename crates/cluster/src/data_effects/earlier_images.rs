@@ -3,8 +3,9 @@
 use super::uses::{Comparison, Use};
 use crate::{
     access::is_pushed_to_cluster,
-    databases::is_database,
-    model::{ImageParts, Progress, ServiceName, ServiceSpec, Stack, find_program, has_same_digest},
+    model::{
+        ImageParts, Progress, ServiceName, ServiceSpec, Stack, find_program, has_same_digest, is_database,
+    },
     state::State,
     versions::Version,
 };

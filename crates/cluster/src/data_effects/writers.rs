@@ -8,9 +8,8 @@ use super::{
 };
 use crate::model::find_program;
 use crate::{
-    databases::is_database,
     directories::list_outer_paths,
-    model::{DataId, DataRecord, DataWriter, ServiceName, Slot},
+    model::{DataId, DataRecord, DataWriter, ServiceName, Slot, is_database},
     state::State,
 };
 use std::{

@@ -279,6 +279,9 @@ pub struct ClosedPorts {
     pub protocol: super::Protocol,
     /// Their numbers.
     pub ports: super::PortRange,
+    /// True if a rule denies them, which holds even for a service that names its clients.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_denied: bool,
 }
 
 /// Part of a node that keeps it from running new tasks.

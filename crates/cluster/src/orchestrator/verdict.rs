@@ -193,7 +193,8 @@ fn judge_slots(context: &Context<'_>, trusts_checks: bool) -> Verdict {
         TaskState::Running if !must_end && task.is_wanted() && context.current.contains(task) => {
             let running = task.status.running?;
             let is_proven = trusts_checks && has_passed_check(context.service, task);
-            Some(if is_proven { running } else { running.plus(spec.update.monitor) })
+            let end = state.find_monitoring_start(service, running).plus(spec.update.monitor);
+            Some(if is_proven { running } else { end })
         }
         _ => None,
     };

@@ -5,8 +5,8 @@ use crate::{
     command::Command,
     ids::{NodeId, ServiceId},
     model::{
-        ALLOW_LABEL, Node, NodeState, Port, PortMode, PortRange, RUN_STACK, ServiceName, ServiceSpec, Slot,
-        keywords::Keyword,
+        ALLOW_LABEL, ClosedPorts, Node, NodeState, Port, PortMode, PortRange, RUN_STACK, ServiceName,
+        ServiceSpec, Slot, keywords::Keyword,
     },
     state::{Candidate, Rejection, State, check_placement_rules},
 };
@@ -18,7 +18,7 @@ const FREE_PORTS: PortRange = PortRange { first: 1024, last: u16::MAX };
 /// rollback is never refused, because its ports have been open before.
 ///
 /// # Errors
-/// With both ways to admit the first such port.
+/// With the ways to admit the first such port.
 pub fn check_firewalls(state: &State, command: &Command) -> Result<(), Rejection> {
     match command {
         Command::ApplyStack { spec, .. } => spec.services.iter().try_for_each(|(name, wanted)| {
@@ -53,17 +53,22 @@ fn check_service(
         node.status.state != NodeState::Down && (port.mode == PortMode::Ingress || may_run())
     };
     for port in ports {
-        let closing = state.nodes().find(|node| closes(node, port) && publishes(node, port));
-        if let Some(node) = closing.filter(|_| !is_open(state, name, port)) {
-            return Err(Rejection::Precondition(describe_refusal(name, port, &node.name)));
+        let nodes = state.nodes().filter(|node| publishes(node, port));
+        let closing = nodes.flat_map(|node| list_closed(node, port).map(move |closed| (node, closed)));
+        // Naming the clients would not open a port that any node denies.
+        let is_denied = |closed: &ClosedPorts| closed.is_denied && port.published.is_some();
+        let closing = closing.min_by_key(|(_, closed)| !is_denied(closed));
+        if let Some((node, closed)) = closing.filter(|_| !is_open(state, name, port)) {
+            return Err(Rejection::Precondition(describe_refusal(name, port, &node.name, is_denied(closed))));
         }
     }
     Ok(())
 }
 
-fn closes(node: &Node, port: &Port) -> bool {
+/// Returns the closed ranges of a node that may contain a port.
+fn list_closed<'a>(node: &'a Node, port: &'a Port) -> impl Iterator<Item = &'a ClosedPorts> {
     let numbers = port.published.map(PortRange::from).or(port.published_range).unwrap_or(FREE_PORTS);
-    node.description.closed_ports.iter().any(|closed| {
+    node.description.closed_ports.iter().filter(move |closed| {
         closed.protocol == port.protocol
             && closed.ports.first <= numbers.last
             && numbers.first <= closed.ports.last
@@ -84,12 +89,19 @@ fn is_open(state: &State, name: &ServiceName, port: &Port) -> bool {
     })
 }
 
-fn describe_refusal(service: &ServiceName, port: &Port, node: &str) -> String {
+fn describe_refusal(service: &ServiceName, port: &Port, node: &str, is_denied: bool) -> String {
     let protocol = port.protocol.keyword();
     let (subject, rule) = match port.published {
         Some(number) => (format!("port {number}/{protocol}"), format!("{number}/{protocol}")),
         None => (format!("a free port (to {})", port.target), format!("PORT/{protocol}")),
     };
+    if is_denied {
+        return format!(
+            "service {service} would publish {subject}, which a rule in the firewall of node {node} denies. \
+             Publish another port, or delete that rule and allow the port on that machine (ufw allow {rule}, \
+             or firewall-cmd --add-port={rule})"
+        );
+    }
     format!(
         "service {service} would publish {subject}, which the firewall of node {node} does not admit. Allow it on \
          that machine (ufw allow {rule}, or firewall-cmd --add-port={rule}), or name its clients with \

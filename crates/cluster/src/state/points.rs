@@ -8,6 +8,7 @@ use super::{
 };
 use crate::{
     event::Event,
+    ids::Timestamp,
     model::{
         DataId, HeldService, Mode, PointData, PointStep, Release, RestorePoint, ReturnObstacle, Service,
         Task, TaskState, TroubleCause, Volume,
@@ -69,6 +70,18 @@ impl State {
         self.find_point_of(service).is_some_and(|point| {
             point.step == PointStep::Starting && point.services.contains_key(&*service.name.service)
         })
+    }
+
+    /// Returns the start of the `monitor` time of a task that has run since `running`. A program may migrate
+    /// for longer than that time, so it counts from the admission of the clients that were held back.
+    #[must_use]
+    pub fn find_monitoring_start(&self, service: &Service, running: Timestamp) -> Timestamp {
+        let admitted = self.find_point_of(service).filter(|point| {
+            point.step == PointStep::Open
+                && point.is_quiet
+                && point.services.contains_key(&*service.name.service)
+        });
+        admitted.map_or(running, |point| running.max(point.since))
     }
 
     /// Returns whether a task has failed because of its node. A new version that has run without clients, and

@@ -20,6 +20,8 @@ const PUBLISHER_LABEL: &str = "wharf.published-by";
 /// Largest number of addresses of machines in the rules. With the rules for the other ports, they stay within
 /// the size that agents accept.
 const MAX_MACHINE_ADDRESSES: usize = 90;
+/// Largest number of rules for the other ports. That suffices for all usual ports of databases together.
+const MAX_OPEN_RANGES: usize = 17;
 
 impl State {
     /// Returns whether the cluster closes the ports of databases. It does when its upgrade is finished.
@@ -59,9 +61,11 @@ impl State {
         let create_rule = |targets, sources| SourceRule { targets, sources, is_implied: true };
         let mut rules = vec![create_rule(SourceRule::ALL_PORTS, machines)];
         // The ports before, between and after those of databases are open to everybody.
-        let firsts = [1].into_iter().chain(private.iter().map(|port| port + 1));
-        let lasts = private.iter().map(|port| port - 1).chain([u16::MAX]);
-        let others = firsts.zip(lasts).map(|(first, last)| PortRange { first, last });
+        let firsts = [Some(1)].into_iter().chain(private.iter().map(|port| port.checked_add(1)));
+        let lasts = private.iter().map(|port| port.checked_sub(1)).chain([Some(u16::MAX)]);
+        let others =
+            firsts.zip(lasts).filter_map(|(first, last)| Some(PortRange { first: first?, last: last? }));
+        let others = others.filter(|range| range.first <= range.last).take(MAX_OPEN_RANGES);
         rules.extend(others.map(|targets| create_rule(targets, AddressRange::EVERYBODY.into())));
         Cow::Owned(AllowedSources::from_implied(rules))
     }

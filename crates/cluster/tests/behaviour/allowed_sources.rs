@@ -106,7 +106,7 @@ fn users_are_told_which_ports_are_open() {
     let none = BTreeSet::new();
     let describe = |found: Vec<Exposure>| Vec::from_iter(found.iter().map(ToString::to_string));
     assert_eq!(
-        describe(list_exposures(&ports, &allow("10.0.0.0/8"), &none)),
+        describe(list_exposures(&ports, "a", &allow("10.0.0.0/8"), &none)),
         [
             "port 8080-8081/tcp (to 80-81) of every node is open to 10.0.0.0/8",
             "a free port (to 5432/tcp) of every node is open to 10.0.0.0/8",
@@ -156,6 +156,25 @@ fn plans_name_the_ranges_that_admit_containers() {
     let sources = ["10.0.0.0/8", "10.65.0.7", "10.1.0.0/16", "0.0.0.0/0", "2001:db8::/32"];
     let is_warned = sources.map(|source| warn_of_allowed_containers(&limit(source), pool).is_some());
     assert_eq!(is_warned, [true, true, false, false, false]);
+    let asks_for_less =
+        |source| warn_of_allowed_containers(&limit(source), pool).unwrap().contains("narrower");
+    assert_eq!(["10.0.0.0/8", "10.65.0.7"].map(asks_for_less), [true, false]);
+}
+
+#[test]
+fn a_known_database_is_private_at_any_port_but_those_of_web_interfaces() {
+    let mut world = World::at_newest_level(1);
+    let targets = [1, 80, 5433, 5434, 8080, u16::MAX];
+    let spec = modify(replicated("postgres:17", 1), |spec| {
+        let ports =
+            targets.into_iter().zip(7000..).map(|(target, number)| Port { target, ..host_port(number) });
+        spec.template.container.ports = ports.collect();
+    });
+    world.apply("shop", vec![("db", spec)]).unwrap();
+    let service = world.service("shop/db");
+    let sources = world.state.find_effective_sources(service, service.template_version);
+    let is_private = targets.map(|target| sources.find_limit(target).is_some());
+    assert_eq!(is_private, [true, false, true, true, false, true]);
 }
 
 #[test]
@@ -193,8 +212,11 @@ fn a_firewall_that_rejects_by_default_refuses_only_new_public_ports() {
     let publish = |port: Port| modify(replicated("a", 1), |spec| spec.template.container.ports = vec![port]);
     world.apply("shop", vec![("web", publish(host_port(8080)))]).unwrap();
     let node = world.node(0);
-    let closed_ports =
-        vec![ClosedPorts { protocol: Protocol::Tcp, ports: PortRange { first: 1, last: 8999 } }];
+    let closed_ports = vec![ClosedPorts {
+        protocol: Protocol::Tcp,
+        ports: PortRange { first: 1, last: 8999 },
+        is_denied: false,
+    }];
     let known = NodeDescription::clone(&world.state.node(node).unwrap().description);
     world
         .propose(Command::DescribeNode { node, description: NodeDescription { closed_ports, ..known } })

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use wharf_cluster::model::{PortRange, Protocol};
+use wharf_cluster::model::{ClosedPorts, PortRange, Protocol};
 
 /// Largest number of nested jumps, as in the kernel.
 const MAX_DEPTH: usize = 16;
@@ -278,7 +278,7 @@ impl Filter {
     }
 
     /// Returns the ports that are admitted for nobody, if the firewall rejects strangers by default.
-    pub(super) fn list_closed_ports(&self, uplink: &str) -> Vec<PortRange> {
+    pub(super) fn list_closed_ports(&self, uplink: &str) -> Vec<ClosedPorts> {
         if self.judge(None, uplink).action == Action::Admit {
             return Vec::new();
         }
@@ -292,15 +292,21 @@ impl Filter {
             }
         }
         let ends = starts.iter().skip(1).map(|next| next - 1).chain([u16::MAX]);
-        let mut closed: Vec<PortRange> = Vec::new();
+        let mut closed: Vec<ClosedPorts> = Vec::new();
         for (first, last) in starts.iter().copied().zip(ends) {
             let verdict = self.judge(Some(first), uplink);
             if verdict.action == Action::Admit || verdict.has_clients {
                 continue;
             }
+            let is_denied = verdict.action != Action::RejectByDefault;
             match closed.last_mut() {
-                Some(previous) if previous.last + 1 == first => previous.last = last,
-                _ => closed.push(PortRange { first, last }),
+                Some(previous) if previous.ports.last + 1 == first && previous.is_denied == is_denied => {
+                    previous.ports.last = last;
+                }
+                _ => {
+                    let ports = PortRange { first, last };
+                    closed.push(ClosedPorts { protocol: self.protocol, ports, is_denied });
+                }
             }
         }
         closed

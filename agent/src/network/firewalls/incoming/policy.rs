@@ -130,12 +130,8 @@ impl Policy {
 
     /// Returns the ports that a new service may only publish if it names its clients.
     pub(super) fn list_closed_ports(&self) -> Vec<ClosedPorts> {
-        let mut closed = Vec::new();
-        for filter in self.current.iter().filter(|filter| !filter.ipv6) {
-            let ranges = filter.list_closed_ports(&self.uplink).into_iter();
-            closed.extend(ranges.map(|ports| ClosedPorts { protocol: filter.protocol, ports }));
-        }
-        closed
+        let filters = self.current.iter().filter(|filter| !filter.ipv6);
+        filters.flat_map(|filter| filter.list_closed_ports(&self.uplink)).collect()
     }
 
     /// Returns the published ports that are open although the firewall does not admit them.

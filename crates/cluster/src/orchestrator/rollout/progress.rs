@@ -257,7 +257,7 @@ pub(super) fn find_monitoring_end(context: &Context<'_>, slots: &[ReconciledSlot
         .max()?;
     let monitor = context.update_config().monitor;
     let started = context.rollout_start(context.service.template_version);
-    let end = latest_start.plus(monitor);
+    let end = context.state.find_monitoring_start(context.service, latest_start).plus(monitor);
     // If the leader has changed during the rollout, agents first need time to report the failures that it has
     // missed.
     if let Some(leader_since) = context.limits.leader_since
@@ -365,8 +365,10 @@ fn is_failure(context: &Context<'_>, task: &Task) -> bool {
             .is_some_and(|template| context.service.spec.always_restarts_with(template)),
         _ => false,
     };
-    let is_early =
-        |running| task.status.since.duration_since(running) <= context.update_config().monitor.to_duration();
+    let is_early = |running| {
+        let start = context.state.find_monitoring_start(context.service, running);
+        task.status.since.duration_since(start) <= context.update_config().monitor.to_duration()
+    };
     // A migration has failed however long it has run.
     has_failed
         && !has_caused_end(context, task)
