@@ -10,6 +10,7 @@
 //!
 //! * `requests`: turns a request into the spec that is proposed; `kept_settings`: what an edit leaves alone
 //! * `change`: the kinds of changes; `convert`: intents from their messages, and previews to plans
+//! * `operations`: the short plans of scaling and restarts
 //! * `effects`: what a change does to data, and the refusal of a loss that its files do not show
 //! * `points`: the restore point of a release, and what a return with the data does
 //! * `unmentioned`: services of inactive profiles, files and variables that are left out, and other projects

@@ -1,7 +1,8 @@
-//! Moves the volume of PostgreSQL while a client writes to it.
+//! Moves the volume of PostgreSQL while a client writes to it, and repeats the request of a move.
 
 use std::collections::BTreeSet;
-use wharf_tests::{Cluster, Options, wait_until};
+use wharf_client::{Client, contexts::Contexts, request_id, v1::MoveVolumeRequest};
+use wharf_tests::{Cluster, Options, import_busybox, wait_until};
 
 /// Returns a stack with the database, and a client that prints the number of each confirmed row.
 fn create_stack(image: &str) -> String {
@@ -92,4 +93,46 @@ fn a_database_under_load_loses_no_confirmed_row_in_ten_moves() {
     let stored = parse_numbers(&cluster.run_ok(&query));
     let lost: Vec<&u64> = confirmed.difference(&stored).collect();
     assert!(lost.is_empty(), "{} of {} confirmed rows are lost: {lost:?}", lost.len(), confirmed.len());
+}
+
+#[test]
+fn a_request_that_is_repeated_while_the_tasks_stop_gets_the_result_of_the_first() {
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::default() });
+    let image = import_busybox(&cluster, "1");
+    // The program ignores the signal, so its stop takes the whole grace period.
+    cluster.apply(&format!(
+        "name: shop
+services:
+  db: {{image: '{image}', command: [sleep, 1h], restart: always, stop_grace_period: 15s, volumes: ['data:/data']}}
+volumes: {{data: }}
+"
+    ));
+    let to = if cluster.wait_for_running("shop/db", 1, 60)[0].node == "a1" { "a2" } else { "a1" };
+    cluster.run_ok(&["exec", "shop/db", "sh", "-c", "echo order >/data/rows"]);
+    let contexts = Contexts::in_directory(cluster.path("client").into());
+    let context = contexts.load(&contexts.select(None).unwrap()).unwrap();
+    let client = Client::new(context.addresses.clone(), context.credentials().unwrap());
+    let request = MoveVolumeRequest {
+        request_id: request_id(),
+        name: "shop_data".to_owned(),
+        to: to.to_owned(),
+        followers: Vec::new(),
+    };
+    let moving = cluster.client_host().spawn(async move {
+        let send = || {
+            client.write(request.clone(), |mut api, request| async move { api.move_volume(request).await })
+        };
+        let mut first = send().await.unwrap();
+        while !first.message().await.unwrap().unwrap().note.starts_with("stopping") {}
+        let mut second = send().await.unwrap();
+        let mut notes = Vec::new();
+        while let Some(progress) = second.message().await.unwrap() {
+            notes.push(progress.note);
+        }
+        notes.join("\n")
+    });
+    let notes = moving.join().unwrap();
+    assert!(!notes.contains("copying"), "{notes}");
+    assert_eq!(cluster.wait_for_running("shop/db", 1, 60)[0].node, to);
+    assert_eq!(cluster.run_ok(&["exec", "shop/db", "cat", "/data/rows"]).trim(), "order");
 }

@@ -137,7 +137,8 @@ pub(crate) fn check_container_start(state: &State, rights: &Rights, task: TaskId
     check_effects(state, rights, RUN_STACK, effects, &consent)
 }
 
-/// Adds the effects that only the nodes of the new tasks show, if one of them can need consent.
+/// Adds the effects that only the nodes of the new tasks show, if one of them can need consent. A write has
+/// no plan whose simulation would tell these nodes.
 async fn add_placement_effects(
     state: &State,
     spec: &StackSpec,

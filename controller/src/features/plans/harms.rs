@@ -17,13 +17,20 @@ use wharf_proto::{
 };
 use wharf_units::text::escape_value;
 
-/// Returns a warning for each harm of `command`, which leads to `spec`.
+/// Harm of a change.
+pub(super) struct Harm {
+    warning: PlannedNote,
+    /// True if it concerns another stack. A plan warns of the others anyway, also where they need no consent.
+    is_foreign: bool,
+}
+
+/// Returns each harm of `command`, which leads to `spec`.
 pub(super) async fn find_harms(
     state: &State,
     rights: &Rights,
     command: &Command,
     spec: &StackSpec,
-) -> Result<Vec<PlannedNote>, Status> {
+) -> Result<Vec<Harm>, Status> {
     let (before, command) = (state.clone(), command.clone());
     let routes = run_decision(state, move || list_closed_routes(&before, &command))
         .await
@@ -33,31 +40,32 @@ pub(super) async fn find_harms(
         let name = ServiceName::new(&spec.name, name);
         if check_service_images(state, spec, &name).is_err() {
             for text in describe_exposed_images(state, &name, &service.template.container) {
-                harms.push(PlannedNote::warning(NoteKind::Access, &name, escape_value(&text)));
+                let warning = PlannedNote::warning(NoteKind::Access, &name, escape_value(&text));
+                harms.push(Harm { warning, is_foreign: false });
             }
         }
     }
     Ok(harms)
 }
 
-fn describe_route(rights: &Rights, stack: &str, route: ClosedRoute) -> PlannedNote {
+fn describe_route(rights: &Rights, stack: &str, route: ClosedRoute) -> Harm {
     let ClosedRoute { service, name, reason } = route;
-    if rights.allows(Action::Read, &service.stack) {
+    let warning = if rights.allows(Action::Read, &service.stack) {
         PlannedNote::warning(
             NoteKind::Network,
-            service,
+            &service,
             format!("route {name} will answer with 503: {reason}"),
         )
     } else {
         PlannedNote::warning(NoteKind::Network, stack, "a route of another stack will answer with 503")
-    }
+    };
+    Harm { warning, is_foreign: *service.stack != *stack }
 }
 
-/// Lets a plan begin with these harms.
-pub(super) fn add_harms(harms: Vec<PlannedNote>, plan: &mut PlanStackResponse) {
+/// Lets a plan need consent for these harms.
+pub(super) fn add_harms(harms: Vec<Harm>, plan: &mut PlanStackResponse) {
     plan.has_unshown_loss |= !harms.is_empty();
-    plan.harms.extend(harms.iter().map(|note| format!("{}: {}", note.service, note.text)));
-    // A plan has the same warnings where they need no consent, as for a new route.
-    plan.notes.retain(|note| !harms.contains(note));
-    plan.notes.splice(..0, harms);
+    plan.harms
+        .extend(harms.iter().map(|Harm { warning, .. }| format!("{}: {}", warning.service, warning.text)));
+    plan.notes.splice(..0, harms.into_iter().filter(|harm| harm.is_foreign).map(|harm| harm.warning));
 }

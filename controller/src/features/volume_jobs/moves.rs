@@ -86,7 +86,7 @@ impl VolumeMover {
         tokio::spawn(async move {
             let result = match first_step {
                 FirstStep::PreCopy(from) => self.run(from).boxed().await,
-                FirstStep::LastCopy(moving) => self.finish(moving, /* transfer */ None).boxed().await,
+                FirstStep::LastCopy(moving) => self.resume(moving).boxed().await,
                 FirstStep::Done => Ok(()),
             };
             if let Err(status) = &result {
@@ -105,6 +105,11 @@ impl VolumeMover {
     /// the new node already.
     async fn propose_move(&self) -> Result<Option<VolumeMove>, Status> {
         self.core.proposer.propose(Some(self.request_id), self.create_command()).await?;
+        self.find_move()
+    }
+
+    /// Returns the move that the state has, or `None` if the volume is on the new node.
+    fn find_move(&self) -> Result<Option<VolumeMove>, Status> {
         let state = self.core.published.state();
         let volume = state.volume(&self.name);
         match volume.and_then(|volume| volume.moving).filter(|moving| moving.to == self.to) {
@@ -113,6 +118,24 @@ impl VolumeMover {
             None => {
                 Err(Status::aborted(format!("the move of volume {} was interrupted: try again", self.name)))
             }
+        }
+    }
+
+    /// Completes a move that the state has already. The first attempt of the request may still work on it, and
+    /// two copies would disturb each other.
+    async fn resume(&self, moving: VolumeMove) -> Result<(), Status> {
+        let on_wait = |note| self.client.send_note(note);
+        let _guard = self
+            .core
+            .extension::<ResourceLocks>()
+            .take(&self.client.running, [Resource::Volume(self.name.clone())].into(), on_wait)
+            .await;
+        match self.find_move()? {
+            Some(present) if present.number == moving.number => {
+                self.finish(moving, /* transfer */ None).boxed().await
+            }
+            Some(_) => Err(Status::aborted(format!("another request moves volume {}", self.name))),
+            None => Ok(()),
         }
     }
 
@@ -125,7 +148,7 @@ impl VolumeMover {
                 .extension::<ResourceLocks>()
                 .take(&self.client.running, [Resource::Volume(self.name.clone())].into(), on_wait)
                 .await;
-            Ok((guard, self.copy_while_running(from).await?))
+            Ok((guard, self.pre_copy(from, "run").await?))
         };
         let (_guard, transfer) = self
             .run_until_cancelled(prepare.boxed())
@@ -151,8 +174,8 @@ impl VolumeMover {
         }
     }
 
-    /// Copies most of the data while the tasks run.
-    async fn copy_while_running(&self, from: NodeId) -> Result<Transfer> {
+    /// Copies most of the data. `activity` is the verb for what the tasks do meanwhile.
+    async fn pre_copy(&self, from: NodeId, activity: &str) -> Result<Transfer> {
         let from_name = self.find_node_name(from);
         let to_name = self.find_node_name(self.to);
         let state = self.core.published.state();
@@ -167,7 +190,7 @@ impl VolumeMover {
         let total = transfer.source.run(Step::PrepareMove(NoArguments {})).await?.bytes;
         transfer.target.run(Step::StartCopy(total)).await?;
         self.pull_images().await;
-        self.client.send_note(format!("copying it from {from_name} to {to_name} while its tasks run"));
+        self.client.send_note(format!("copying it from {from_name} to {to_name} while its tasks {activity}"));
         let is_in_use = || rounds::is_in_use(&self.core.published.state(), &self.name);
         transfer.copy_while_in_use(Some((&self.client, total)), &is_in_use).await?;
         Ok(transfer)
@@ -203,7 +226,7 @@ impl VolumeMover {
         let copy = async move {
             let mut transfer = match transfer {
                 Some(transfer) => transfer,
-                None => self.copy_while_running(moving.from).boxed().await?,
+                None => self.pre_copy(moving.from, "stop").boxed().await?,
             };
             wait_until_unused(&self.core, &self.name, &[moving.from, moving.to], &|note| {
                 self.client.send_note(note);
