@@ -323,3 +323,13 @@ fn databases_are_open_to_the_clusters_machines_and_their_publisher() {
         .apply(&site.create_stack(&database.replace("command:", "x-wharf-allow: everybody, command:")));
     site.expect_open(&site.home, &ports, &ports);
 }
+
+#[test]
+fn a_known_database_is_private_at_another_port() {
+    let site = Site::start();
+    let image = format!("{}/postgres:17", site.cluster.registry_address());
+    site.cluster.run_line(&format!("image tag {} {image}", site.image));
+    let keys = "command: [/bin/hello, '5433'], ports: ['15432:5433']";
+    site.cluster.apply(&site.create_stack(&format!("db: {{<<: *service, image: '{image}', {keys}}}")));
+    expect_only(site.cluster.controller_host(0), &site.home, &["10.88.0.31:15432/tcp"]);
+}
