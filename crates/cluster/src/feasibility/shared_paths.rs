@@ -19,7 +19,6 @@ use crate::{
     access::may_author_read,
     directories::list_outer_paths,
     ids::NodeId,
-    level::Level,
     model::{DirectoryEvidence, DirectoryKey, Node, Service, Slot, SlotDirectory, expand::has_placeholder},
     planted_bugs::{self, Bug},
     state::{State, host_paths::PathKind},
@@ -334,7 +333,7 @@ impl State {
         let sources = written.chain(container.list_read_directories().map(|source| (source, false)));
         let sources: BTreeSet<(&str, bool)> =
             sources.filter(|(source, _)| !has_placeholder(source)).collect();
-        if sources.is_empty() || service.removing || service.is_run() || self.level() < Level::SHARED_PATHS {
+        if sources.is_empty() || service.removing || service.is_run() {
             return None;
         }
         let paths = self.list_written_paths(&service.name.stack);

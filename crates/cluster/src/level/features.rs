@@ -14,12 +14,8 @@ impl Level {
 
 /// Features of level 3.
 impl Level {
-    /// Controllers manage networks, and send them to the agents.
-    pub const NETWORKS: Level = Level::THIRD;
     /// Controllers manage volumes. Below this level, only the agents do.
     pub const VOLUMES: Level = Level::THIRD;
-    /// Controllers store secrets, and share the key that encrypts them.
-    pub const SECRETS: Level = Level::THIRD;
     /// A report can change a task's status without advancing its state.
     pub const STATUS_UPDATES: Level = Level::THIRD;
     /// The newest responses to requests are kept regardless of their age.
@@ -36,8 +32,6 @@ impl Level {
     pub const EMPTY_PLACEHOLDERS: Level = Level::FOURTH;
     /// A task waits for earlier tasks that may write to the same data, even if their node is down.
     pub const EXCLUSIVE_DATA: Level = Level::FOURTH;
-    /// A task on a node that is down is marked as lost, and can return with its node.
-    pub const LOST_TASKS: Level = Level::FOURTH;
     /// A task that violates its placement rules can run until its replacement has a node.
     pub const MISPLACED_TASK_HANDOVER: Level = Level::FOURTH;
     /// The state has the time at which a task was asked to stop, or the removal of a service began.
@@ -65,18 +59,12 @@ impl Level {
 
 /// Features of level 5.
 impl Level {
-    /// The cluster has an audit log.
-    pub const AUDIT_LOG: Level = Level::FIFTH;
     /// The proxies serve the routes that the labels of services declare.
     pub const ROUTES: Level = Level::FIFTH;
-    /// Volumes can have backups.
-    pub const BACKUPS: Level = Level::FIFTH;
     /// The placement of a volume is undone if its first task never starts.
     pub const VOLUME_RESERVATIONS: Level = Level::FIFTH;
     /// The state records the directories of nodes that tasks write to.
     pub const NODE_DIRECTORIES: Level = Level::FIFTH;
-    /// The state records that a node shuts down, so that its tasks can be moved away.
-    pub const NODE_SHUTDOWN: Level = Level::FIFTH;
     /// A task on a node that is drained or shuts down can run until its successor does.
     pub const DRAIN_HANDOVER: Level = Level::FIFTH;
     /// A task can move to another node with its memory.
@@ -88,8 +76,6 @@ impl Level {
     /// A rollback records whether it is automatic. A later rollback does not return to the failed version by
     /// default.
     pub const AUTOMATIC_ROLLBACK_FLAG: Level = Level::FIFTH;
-    /// Update settings record that a user has explicitly set `monitor` to its default value.
-    pub const DEFAULT_MONITOR_FLAG: Level = Level::FIFTH;
     /// Standalone containers can have the same fixed address.
     pub const SHARED_FIXED_ADDRESSES: Level = Level::FIFTH;
     /// A label selects the nodes for tasks that mount the socket of the cluster's Docker endpoint.
@@ -98,16 +84,12 @@ impl Level {
 
 /// Features of level 6.
 impl Level {
-    /// The cluster stores the files of Compose projects.
-    pub const PROJECT_FILES: Level = Level::SIXTH;
     /// A spec records the user who wrote it.
     pub const AUTHORS: Level = Level::SIXTH;
     /// A record of the cluster's history names the stack that owns its object.
     pub const HISTORY_OWNERS: Level = Level::SIXTH;
     /// The state keeps the ids and last logins of removed accounts.
     pub const REMOVED_ACCOUNT_RECORDS: Level = Level::SIXTH;
-    /// An account records when the token of its last login at a provider was issued.
-    pub const LOGIN_ISSUE_TIMES: Level = Level::SIXTH;
     /// A CA rotation considers reset tokens and expired one-time codes, and records whom it has locked out.
     pub const LOCKOUT_TRACKING: Level = Level::SIXTH;
     /// The traffic of new nodes is encrypted wherever it leaves a private network.
@@ -116,28 +98,15 @@ impl Level {
     pub const CONTAINER_ROUTES: Level = Level::SIXTH;
     /// The ports of the proxies are skipped when numbers are assigned to published ports.
     pub const RESERVED_PROXY_PORTS: Level = Level::SIXTH;
-    /// The state counts the requests for a site's certificate that the CA has postponed.
-    pub const CERTIFICATE_POSTPONEMENTS: Level = Level::SIXTH;
-    /// Rebalancing can move tasks by replacing them, and not only with their memory.
-    pub const REBALANCING: Level = Level::SIXTH;
     /// A task with the restart condition `none` starts at most once. For this, the state records which tasks
     /// have certainly not started.
     pub const SINGLE_ATTEMPTS: Level = Level::SIXTH;
     /// The stop reasons `Withdrawn`, `NodeTroubled` and `RunEnded` exist.
     pub const MORE_STOP_REASONS: Level = Level::SIXTH;
-    /// The state records that tasks without a node only wait for another service.
-    pub const DEPENDENCY_WAITS: Level = Level::SIXTH;
     /// The schedule of a job can be suspended.
     pub const SUSPENDED_SCHEDULES: Level = Level::SIXTH;
-    /// The result of a backup names its repository.
-    pub const BACKUP_REPOSITORY_NAMES: Level = Level::SIXTH;
-    /// The state records the results of checks of backup repositories.
-    pub const REPOSITORY_CHECKS: Level = Level::SIXTH;
     /// The backups of a volume pause when its data is replaced or lost.
     pub const PAUSED_BACKUPS: Level = Level::SIXTH;
-    /// A restore can declare that a node has the right data of a volume, which also assigns the volume to a
-    /// new node.
-    pub const RESTORED_DATA_ACCEPTANCE: Level = Level::SIXTH;
     /// The state records the times at which it was restored from a backup.
     pub const CLUSTER_RESTORE_TIMES: Level = Level::SIXTH;
     /// New volumes are named `pvc-UUID-NAME` in their CSI driver, like those of Kubernetes.
@@ -152,8 +121,6 @@ impl Level {
     pub const PROJECT_DIRECTORIES: Level = Level::SEVENTH;
     /// New tasks of a stack that share a path of the node are placed on the same node.
     pub const SHARED_PATHS: Level = Level::SEVENTH;
-    /// The cluster has its own repository for backups.
-    pub const CLUSTER_REPOSITORY: Level = Level::SEVENTH;
     /// `State::complete_spec` declares the secrets of backup policies.
     pub const BACKUP_SECRETS_IN_SPECS: Level = Level::SEVENTH;
     /// When a volume is taken from a removed node, its failed backup is cleared, and its lost data is no
@@ -165,23 +132,15 @@ impl Level {
     pub const TRUSTED_NODES: Level = Level::SEVENTH;
     /// A node cannot claim the WireGuard key of another node.
     pub const UNIQUE_WIREGUARD_KEYS: Level = Level::SEVENTH;
-    /// A container can name an AppArmor profile.
-    pub const APPARMOR_PROFILES: Level = Level::SEVENTH;
     /// A small network is divided by the number of nodes, and services can get addresses outside of their
     /// range if it is full.
     pub const SMALL_NETWORKS: Level = Level::SEVENTH;
-    /// The replicas of the cluster's registry have roles: primary or standby.
-    pub const REGISTRY_STANDBYS: Level = Level::SEVENTH;
     /// Services record the changes that updated them, so that a rollback can undo a whole change.
     pub const CHANGE_RECORDS: Level = Level::SEVENTH;
     /// An automatic rollback records its cause.
     pub const ROLLBACK_CAUSES: Level = Level::SEVENTH;
     /// Applying the version to which a service has returned marks its automatic rollback as accepted.
     pub const ACCEPTED_ROLLBACKS: Level = Level::SEVENTH;
-    /// The state has all findings of a check for new images, and not only the images.
-    pub const IMAGE_FINDINGS: Level = Level::SEVENTH;
-    /// One command updates the images of several services.
-    pub const JOINT_IMAGE_UPDATES: Level = Level::SEVENTH;
     /// Deployments from Git watch the availability of their stack, also during a rollback.
     pub const DEPLOYMENT_AVAILABILITY: Level = Level::SEVENTH;
     /// A Git source records its removed previews, for the retention of their volumes.
@@ -191,8 +150,6 @@ impl Level {
     /// The target of an affinity can move, and a task that then breaks its affinity counts as leaving its
     /// node.
     pub const AFFINITY_MOVES: Level = Level::SEVENTH;
-    /// The state records why a service stays awake, and that a canary prevents scaling down.
-    pub const SCALING_EXPLANATIONS: Level = Level::SEVENTH;
     /// The state machine checks that no other service needs a service that is about to sleep.
     pub const SLEEP_DEPENDENCY_CHECK: Level = Level::SEVENTH;
     /// The state records that a service has slept.
@@ -243,10 +200,6 @@ impl Level {
 
 /// Features of level 8.
 impl Level {
-    /// A task that was never healthy can go on. Older leaders would let its update wait for ever.
-    pub const UNHEALTHY_STARTS: Level = Level::EIGHTH;
-    /// A new network that a stack declares with `driver: bridge` is an overlay network.
-    pub const BRIDGES_ACROSS_NODES: Level = Level::EIGHTH;
     /// The parts of a small network are sized for all replicas of its services.
     pub const PARTS_FOR_REPLICAS: Level = Level::EIGHTH;
     /// A task whose port has the address of a node runs only on such a node.
@@ -302,12 +255,6 @@ impl Level {
     pub const LEASE_ARBITERS: Level = Level::EIGHTH;
 }
 
-/// Features of level 8 for the failover of volumes.
-impl Level {
-    /// No controller grants a lease after its term, so a takeover can count from the last grant.
-    pub const LEASES_WITHIN_TERMS: Level = Level::EIGHTH;
-}
-
 /// Features of level 9.
 impl Level {
     /// A person can let the volumes of a writer that has lost its store go on, empty or with other data.
@@ -351,8 +298,6 @@ impl Level {
 
 /// Features of level 9 that give facts a type, which older levels have only in their texts.
 impl Level {
-    /// The delay of a standby has its cause.
-    pub const DELAY_CAUSES: Level = Level::NINTH;
     /// The result of a backup has its warnings apart from its message.
     pub const BACKUP_WARNINGS: Level = Level::NINTH;
     /// The report of a task says what hinders it, apart from its message.
@@ -422,9 +367,6 @@ impl Level {
     /// A small host path gets a volume that stands in for it in these backups.
     pub const PATH_STAND_INS: Level = Level::NINTH;
 }
-
-/// Features of level 9 for runs.
-impl Level {}
 
 /// Features of level 9 for takeovers from Docker.
 impl Level {

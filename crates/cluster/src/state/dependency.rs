@@ -180,10 +180,7 @@ pub fn is_completion_awaited(state: &State, service: &Service) -> bool {
 
 /// Returns whether the update of a service lasts until its run ends, as that of a job or a migration does.
 pub(crate) fn updates_by_running(state: &State, service: &Service) -> bool {
-    state.level() >= Level::RELEASES
-        && service.has_open_update()
-        && !service.skips_run()
-        && is_one_shot(state, service)
+    service.has_open_update() && !service.skips_run() && is_one_shot(state, service)
 }
 
 /// Returns whether a service runs once for each of its versions: it is a job without a schedule or

@@ -7,7 +7,6 @@
 use super::{State, dependency};
 use crate::{
     ids::{ServiceId, Timestamp},
-    level::Level,
     model::{ContainerSpec, DataId, DataMount, DesiredState, Mode, Service, Slot, Task, TaskState},
 };
 use std::{collections::BTreeSet, ops::Range, sync::Arc};
@@ -84,8 +83,7 @@ impl State {
     /// to stop before its successor can be placed, or the two services would wait for each other.
     pub(crate) fn blocks_own_dependency(&self, task: &Task) -> bool {
         let Some(service) = self.service(task.service) else { return false };
-        if self.level() < Level::WRITERS_BY_DATA
-            || service.spec.depends_on.is_empty()
+        if service.spec.depends_on.is_empty()
             || !service.may_leave_data()
             || dependency::find_unmet(self, service).is_none()
         {

@@ -31,7 +31,10 @@ fn create_stack(world: &World, network: &str, subnet: Option<&str>, replicas: u3
         networks: [(network.to_owned(), bridge)].into(),
         ..StackSpec::default()
     };
-    world.state.replace_bridge_networks(&mut spec);
+    // The leaders of older levels have kept bridge networks.
+    if world.state.level() >= Level::PREVIOUS {
+        world.state.replace_bridge_networks(&mut spec);
+    }
     spec
 }
 

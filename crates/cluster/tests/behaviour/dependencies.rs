@@ -8,7 +8,6 @@ use crate::world::{
 use wharf_cluster::{
     command::{Command, TaskReport},
     ids::Millis,
-    level::Level,
     model::{Condition, Dependency, Exit, RestartCondition, ServiceSpec, TaskState},
 };
 
@@ -131,14 +130,12 @@ fn a_dependency_that_ended_at_once_has_started() {
 }
 
 #[test]
-fn a_wait_is_marked_from_the_sixth_level_until_it_ends() {
-    for (mut world, expected) in [(World::with_nodes(2), vec![]), (World::at_newest_level(2), vec![1])] {
-        world.propose(Command::RaiseLevel { to: Level::FIFTH }).unwrap();
-        let web = add_dependency(replicated("web:1", 1), "db", Condition::Healthy);
-        world.apply("shop", vec![("db", replicated("db:1", 1)), ("web", web)]).unwrap();
-        world.run_leader();
-        assert_eq!(world.service("shop/web").waits, expected);
-        world.run_until_idle();
-        assert!(world.service("shop/web").waits.is_empty());
-    }
+fn a_wait_is_marked_until_it_ends() {
+    let mut world = World::at_newest_level(2);
+    let web = add_dependency(replicated("web:1", 1), "db", Condition::Healthy);
+    world.apply("shop", vec![("db", replicated("db:1", 1)), ("web", web)]).unwrap();
+    world.run_leader();
+    assert_eq!(world.service("shop/web").waits, [1]);
+    world.run_until_idle();
+    assert!(world.service("shop/web").waits.is_empty());
 }

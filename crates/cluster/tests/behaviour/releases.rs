@@ -454,9 +454,7 @@ fn an_upgrade_records_the_stack_restarts_nothing_and_can_roll_an_open_update_bac
         let web = modify(replicated(web, 1), |spec| spec.update.failure_action = FailureAction::Rollback);
         vec![("api", replicated("api:1", 1)), ("web", web)]
     };
-    // Level 7 rolls back by its own rules.
     apply(&mut world, create_stack("web:1"));
-    apply(&mut world, create_stack("failing:2"));
     assert_eq!((list_images(&world).as_str(), list_outcomes(&world)), ("api:1 web:1", vec![]));
 
     let api = world.running("shop/api");

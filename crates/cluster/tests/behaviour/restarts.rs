@@ -8,7 +8,6 @@ use crate::world::{
 use wharf_cluster::{
     command::Command,
     ids::{Millis, Timestamp},
-    level::Level,
     model::{DesiredState, RestartCondition, RestartPolicy, TaskState},
     orchestrator::{Scope, find_unreplaced_tasks},
 };
@@ -78,8 +77,7 @@ fn a_successor_is_prepared_during_the_restart_delay() {
 
 /// Runs a service for `time` milliseconds. It has 20 replicas, and its image does not exist.
 fn run_missing_image(delay: u64, time: u64) -> World {
-    let mut world = World::with_nodes(3);
-    world.propose(Command::RaiseLevel { to: Level::FOURTH }).unwrap();
+    let mut world = World::at_newest_level(3);
     world.limits.max_ended_tasks = 1_000;
     let policy = restart_policy(RestartCondition::Any, delay, None);
     let spec = modify(replicated("missing:1", 20), |spec| spec.template.restart = policy);
@@ -267,14 +265,10 @@ fn tasks_that_are_not_replaced_are_found() {
 
 #[test]
 fn restarts_are_counted_until_the_service_changes() {
-    let mut world = World::with_nodes(1);
+    let mut world = World::at_newest_level(1);
     let policy = restart_policy(RestartCondition::Any, 0, None);
     let spec = |image| modify(replicated(image, 1), |spec| spec.template.restart = policy.clone());
     world.apply("shop", vec![("web", spec("failing:1"))]).unwrap();
-    world.run_for(5_000);
-    // Clusters below feature level 4 do not have the field `restarts`.
-    assert!(world.tasks("shop/web").iter().all(|task| task.restarts == 0));
-    world.propose(Command::RaiseLevel { to: Level::FOURTH }).unwrap();
     world.run_for(3_600_000);
     let tasks = world.tasks("shop/web");
     let restarts = tasks.last().unwrap().restarts;

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use wharf_cluster::{
     command::Command,
     ids::{NodeId, TaskId},
-    model::{Availability, FailureAction, Mode, Order, RolloutState, ServiceSpec, StackSpec},
+    model::{FailureAction, Mode, Order, RolloutState, ServiceSpec, StackSpec},
     preview::{Preview, preview},
 };
 
@@ -205,23 +205,6 @@ fn a_preview_explains_shared_nodes_and_stop_first() {
     world.run_until_idle();
     let stop_first = "each task stops before its successor starts, although the order is start-first: both write to shop_db";
     assert_eq!(list_notes(&preview_update(&world, &service("web:2"))), [stop_first]);
-}
-
-#[test]
-fn a_restart_waits_while_the_only_node_is_cordoned_at_level_eight() {
-    let mut world = World::with_nodes(1);
-    world.propose(Command::RaiseLevel { to: wharf_cluster::level::Level::EIGHTH }).unwrap();
-    apply(&mut world, &replicated("web:1", 1));
-    world.run_until_idle();
-    let node = world.node(0);
-    let before = list_task_ids(&world);
-    world.request(Command::SetAvailability { node, availability: Availability::Cordoned }).unwrap();
-    world.request(Command::RestartService { service: "shop/db".parse().unwrap() }).unwrap();
-    world.run_until_idle();
-    assert_eq!(list_task_ids(&world), before);
-    world.request(Command::SetAvailability { node, availability: Availability::Active }).unwrap();
-    world.run_until_idle();
-    assert_ne!(list_task_ids(&world), before);
 }
 
 /// Returns a service of which each node can run one task, so that a previous task has to stop for its

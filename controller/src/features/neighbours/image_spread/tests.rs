@@ -38,7 +38,7 @@ fn ask_without_registry() -> FindNeighbour {
 impl TestCluster {
     fn new() -> Self {
         let mut state = State::default();
-        execute(&mut state, Command::RaiseLevel { to: Level::SIXTH });
+        execute(&mut state, Command::RaiseLevel { to: Level::NEWEST });
         TestCluster { state, spread: ImageSpread::default() }
     }
 
@@ -215,7 +215,6 @@ fn nodes_behind_nat_serve_only_their_own_site() {
 #[test]
 fn only_a_trusted_node_vouches_for_an_image_without_the_registry() {
     let mut cluster = TestCluster::new();
-    execute(&mut cluster.state, Command::RaiseLevel { to: Level::SEVENTH });
     let nodes = cluster.add_nodes("10.0", 3);
     let set = [("wharf.trusted".to_owned(), "false".to_owned())].into();
     execute(&mut cluster.state, Command::SetNodeLabels { node: nodes[0], set, remove: Vec::new() });

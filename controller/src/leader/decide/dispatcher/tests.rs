@@ -53,6 +53,7 @@ impl TestCluster {
         // The leader of term 1. There were no sessions before.
         let dispatcher = DispatcherState::new(1, 0, TIMINGS, &state, Duration::ZERO);
         let mut cluster = TestCluster { state, dispatcher, now: Duration::ZERO, peers: [].into() };
+        cluster.execute(Command::RaiseLevel { to: wharf_cluster::level::Level::PREVIOUS });
         let nodes: Vec<NodeId> = (0..nodes).map(|number| cluster.register(&format!("n{number}"))).collect();
         for node in &nodes {
             cluster.open_session(*node).unwrap();

@@ -7,7 +7,6 @@
 
 use crate::{
     ids::NodeId,
-    level::Level,
     model::{Network, NetworkDriver, Service, StackSpec},
     state::State,
 };
@@ -59,10 +58,6 @@ impl SplitNetwork<'_> {
 impl State {
     /// Replaces the new bridge networks of a requested stack by overlay networks.
     pub fn replace_bridge_networks(&self, spec: &mut StackSpec) {
-        // An older leader would reject the same file for a change of the driver.
-        if self.level() < Level::BRIDGES_ACROSS_NODES {
-            return;
-        }
         for (name, wanted) in &mut spec.networks {
             if wanted.driver == NetworkDriver::Bridge && !wanted.external && self.find_bridge(name).is_none()
             {

@@ -9,7 +9,7 @@ use wharf_cluster::{
 use wharf_proto::v1::{UsedDirectories, UsedDirectory};
 
 #[test]
-fn reported_directories_are_recorded_once_the_level_supports_it() {
+fn reported_directories_are_recorded_once() {
     let (mut cluster, nodes) = TestCluster::new(1);
     let mut service = ServiceSpec::default();
     let kind = MountKind::Bind {
@@ -27,9 +27,6 @@ fn reported_directories_are_recorded_once_the_level_supports_it() {
     let directories = vec![directory("no id!"), directory(&task.to_string())];
     let message = agent_message::Message::UsedDirectories(UsedDirectories { directories });
     cluster.send(nodes[0], message.clone());
-    cluster.apply_proposals();
-    assert_eq!(cluster.state.directories_on(nodes[0]).count(), 0);
-    cluster.execute(Command::RaiseLevel { to: Level::FIFTH });
     assert!(cluster.dispatcher.take_effects().has_commands);
     cluster.apply_proposals();
     assert_eq!(cluster.state.directories_on(nodes[0]).count(), 1);

@@ -11,7 +11,6 @@ use wharf_cluster::level::Level;
 /// Returns a cluster with a node whose agent is process `a`, and another node.
 fn start_cluster() -> (TestCluster, NodeId, NodeId) {
     let (mut cluster, nodes) = TestCluster::new(2);
-    cluster.execute(Command::RaiseLevel { to: Level::FOURTH });
     cluster.open_session_with(nodes[0], cluster.hello(nodes[0], "a")).unwrap();
     cluster.apply_proposals();
     (cluster, nodes[0], nodes[1])

@@ -1,10 +1,7 @@
 //! Tests which nodes may have the floating address.
 
 use super::*;
-use wharf_cluster::{
-    level::Level,
-    model::{Availability, ProxyRecord, ProxySettings},
-};
+use wharf_cluster::model::{Availability, ProxyRecord, ProxySettings};
 
 const ADDRESS: &str = "192.168.1.50";
 
@@ -32,7 +29,6 @@ fn take_parts(cluster: &mut TestCluster, nodes: &[NodeId]) -> String {
 #[test]
 fn three_healthy_nodes_near_the_address_may_have_it() {
     let (mut cluster, nodes) = TestCluster::new(5);
-    cluster.execute(Command::RaiseLevel { to: Level::SIXTH });
     for (node, own) in
         nodes.iter().zip(["10.0.0.1", "192.168.1.1", "192.168.1.2", "192.168.1.3", "192.168.1.4"])
     {

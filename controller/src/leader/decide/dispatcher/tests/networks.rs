@@ -400,7 +400,6 @@ fn limited_ports_are_sent_in_fields_of_their_own() {
 #[test]
 fn ingress_networks_include_the_addresses_of_each_node() {
     let (mut cluster, nodes) = TestCluster::new(2);
-    cluster.execute(Command::RaiseLevel { to: Level::THIRD });
     apply_publishing_stack(&mut cluster);
     cluster.open_session(nodes[0]).unwrap();
     let addresses = vec!["198.51.100.1".to_owned()];
@@ -413,10 +412,6 @@ fn ingress_networks_include_the_addresses_of_each_node() {
         cluster.take_messages(nodes[0]);
         cluster.peers[&nodes[0]][0].addresses.clone()
     };
-    // The third feature level does not support these addresses. They are kept until the level is raised.
-    assert_eq!(sent_addresses(&mut cluster), [""; 0]);
-    cluster.execute(Command::RaiseLevel { to: Level::FOURTH });
-    cluster.apply_proposals();
     assert_eq!(sent_addresses(&mut cluster), addresses);
 }
 

@@ -32,7 +32,7 @@ fn list_kinds(messages: &[Message]) -> Vec<&'static str> {
 fn a_session_starts_with_the_full_assignment_and_continues_with_differences() {
     let (mut cluster, nodes) = TestCluster::new(2);
     let first = cluster.take_messages(nodes[0]);
-    assert_eq!(list_kinds(&first), ["welcome", "controllers", "registries", "full"]);
+    assert_eq!(list_kinds(&first), ["welcome", "controllers", "networks", "registries", "full"]);
     let Message::Welcome(welcome) = &first[0] else { panic!("{first:?}") };
     assert_eq!((welcome.term, welcome.session, welcome.node_name.as_str()), (1, 1, "n0"));
     // Heartbeat intervals differ by up to 20 %, so that agents do not all send at the same moment.
@@ -55,7 +55,7 @@ fn a_session_starts_with_the_full_assignment_and_continues_with_differences() {
 
     // The leader calls this if the dispatcher may have missed events.
     cluster.dispatcher.resync(&cluster.state);
-    assert_eq!(list_kinds(&cluster.take_messages(nodes[0])), ["registries", "full"]);
+    assert_eq!(list_kinds(&cluster.take_messages(nodes[0])), ["networks", "registries", "full"]);
 }
 
 #[test]

@@ -3,7 +3,6 @@
 
 use super::*;
 use wharf_cluster::{
-    level::Level,
     model::{Mount, MountKind, PluginScope, StackSpec, VolumeSpec},
     state::RecoveryController,
 };
@@ -34,12 +33,9 @@ fn list_volumes_to_delete(cluster: &mut TestCluster, node: NodeId) -> (Vec<Strin
 }
 
 #[test]
-fn reported_volumes_are_recorded_once_the_level_supports_it() {
+fn reported_volumes_are_recorded_once() {
     let (mut cluster, nodes) = TestCluster::new(2);
     open_session_with_volumes(&mut cluster, nodes[0], &["shop_data", "no name"]);
-    cluster.apply_proposals();
-    assert_eq!(cluster.state.volumes().count(), 0);
-    cluster.execute(Command::RaiseLevel { to: Level::FOURTH });
     assert!(cluster.dispatcher.take_effects().has_commands);
     cluster.apply_proposals();
     assert!(cluster.state.node(nodes[0]).unwrap().volumes.has_data_of("shop_data"));
@@ -58,7 +54,6 @@ fn reported_volumes_are_recorded_once_the_level_supports_it() {
 #[test]
 fn a_reconnecting_node_deletes_volumes_that_were_removed_meanwhile() {
     let (mut cluster, nodes) = TestCluster::new(2);
-    cluster.execute(Command::RaiseLevel { to: Level::FOURTH });
     open_session_with_volumes(&mut cluster, nodes[0], &["shop_data"]);
     cluster.apply_proposals();
     cluster.dispatcher.close_session(cluster.key(nodes[0]));
@@ -82,7 +77,6 @@ fn a_reconnecting_node_deletes_volumes_that_were_removed_meanwhile() {
 #[test]
 fn after_a_restore_a_node_gets_no_task_before_it_has_reported_its_volumes() {
     let (mut cluster, nodes) = TestCluster::new(1);
-    cluster.execute(Command::RaiseLevel { to: Level::FOURTH });
     let recovery_controller =
         RecoveryController::New { name: "new".to_owned(), address: "new:7400".to_owned() };
     cluster.state.recover_with(&recovery_controller, Timestamp(1)).unwrap();
@@ -101,7 +95,6 @@ fn after_a_restore_a_node_gets_no_task_before_it_has_reported_its_volumes() {
 #[test]
 fn a_new_leader_ends_the_moves_of_the_previous_one() {
     let (mut cluster, nodes) = TestCluster::new(2);
-    cluster.execute(Command::RaiseLevel { to: Level::FOURTH });
     open_session_with_volumes(&mut cluster, nodes[0], &["shop_data"]);
     open_session_with_volumes(&mut cluster, nodes[1], &[]);
     cluster.apply_proposals();
@@ -127,7 +120,6 @@ fn a_new_leader_ends_the_moves_of_the_previous_one() {
 #[test]
 fn a_new_leader_releases_the_volumes_that_the_previous_one_has_held() {
     let (mut cluster, nodes) = TestCluster::new(2);
-    cluster.execute(Command::RaiseLevel { to: Level::FIFTH });
     let name = "shop_data".to_owned();
     cluster.execute(Command::UseVolume { name: name.clone(), node: nodes[0] });
     cluster.execute(Command::HoldVolumes { names: vec![name.clone()], number: 7 });
@@ -142,7 +134,6 @@ fn a_new_leader_releases_the_volumes_that_the_previous_one_has_held() {
 fn a_new_leader_keeps_the_hold_of_an_unfinished_restore() {
     use wharf_cluster::model::{UnfinishedRestore, UnfinishedWork};
     let (mut cluster, nodes) = TestCluster::new(2);
-    cluster.execute(Command::RaiseLevel { to: Level::UNFINISHED_VOLUME_JOBS });
     let name = "shop_data".to_owned();
     cluster.execute(Command::UseVolume { name: name.clone(), node: nodes[0] });
     cluster.execute(Command::HoldVolumes { names: vec![name.clone()], number: 7 });
@@ -159,7 +150,6 @@ fn a_new_leader_keeps_the_hold_of_an_unfinished_restore() {
 fn an_agent_without_plugins_gets_no_session_while_a_task_has_to_start_with_one() {
     let (mut cluster, nodes) = TestCluster::new(1);
     let node = nodes[0];
-    cluster.execute(Command::RaiseLevel { to: Level::SIXTH });
     let mut hello = cluster.hello(node, "");
     let plugins = &mut hello.description.as_mut().unwrap().volume_plugins;
     plugins.insert("disks".to_owned(), PluginScope::Local.to_string());
