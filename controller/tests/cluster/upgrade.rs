@@ -54,6 +54,7 @@ async fn a_cluster_is_upgraded_one_controller_at_a_time() {
     let before = list_services(&mut cluster.any_client().await).await.unwrap();
     assert!(before.iter().any(|service| service.name == "shop/web"), "{before:?}");
 
+    let last_old_index = cluster.controller(0).core().raft.status().borrow().applied;
     let writer = BackgroundWriter::start(&cluster);
     for (member, supported_levels) in [
         (0, vec![newest, previous, previous]),
@@ -74,6 +75,11 @@ async fn a_cluster_is_upgraded_one_controller_at_a_time() {
     }
     wait_for("the cluster's new level", || async { (list_levels(&cluster).await.1 == newest).then_some(()) })
         .await;
+    wait_for("logs without the entries of the old level", || async {
+        let find_start = |member| cluster.controller(member).core().raft.status().borrow().first_index;
+        (0..3).all(|member| find_start(member) > last_old_index).then_some(())
+    })
+    .await;
     writer.wait_for_progress().await;
     writer.stop_and_verify(&cluster).await;
     let after = list_services(&mut cluster.any_client().await).await.unwrap();
