@@ -9,7 +9,7 @@ use nix::sched::{CloneFlags, unshare};
 use tokio::task::JoinSet;
 use wharf_agent::network::router::{Router, RouterOptions};
 use wharf_agent::network::{AttachOptions, Network, NetworkError};
-use wharf_cluster::ids::TaskId;
+use wharf_model::ids::TaskId;
 use wharf_proto::v1::{NetworkNews, NodeNetwork};
 
 /// Name of the network that the containers join.

@@ -13,7 +13,7 @@ use hickory_resolver::proto::rr::{Name, RecordType};
 use tokio::sync::watch;
 use wharf_agent::dns::DnsServer;
 use wharf_agent::network::view::{DnsData, Service, ServiceNetwork, TaskEndpoint};
-use wharf_cluster::ids::{NodeId, ServiceId, TaskId};
+use wharf_model::ids::{NodeId, ServiceId, TaskId};
 
 /// Address of the DNS server.
 const SERVER: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(127, 64, 0, 1)), 5353);
@@ -97,7 +97,7 @@ fn dns_data(clients: &[Ipv4Addr]) -> DnsData {
             version_ports: BTreeMap::new(),
             route_digest: 0,
             limited_ports: BTreeMap::new(),
-            allowed_sources: wharf_cluster::model::AllowedSources::default(),
+            allowed_sources: wharf_model::AllowedSources::default(),
         };
         data.view.services.insert(id, service);
         for slot in 1..=TASKS {

@@ -19,9 +19,8 @@ use wharf_build::dockerfile::RunNetwork;
 use wharf_build::exec::{
     CommandSettings, Container, ContainerRunner, MountSource, NAME_PREFIX, Output, UserNetwork,
 };
-use wharf_cluster::ids::TaskId;
-use wharf_cluster::model::Dns;
 use wharf_files::if_exists;
+use wharf_model::{Dns, ids::TaskId};
 use wharf_runtime::api::{ContainerRuntime, CreateRequest, LogOptions, RuntimeError};
 use wharf_runtime::spec::{
     ContainerSpec, Mount, MountKind, Network as Namespace, Propagation, Submounts, User,

@@ -39,7 +39,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
-use wharf_cluster::{ids::TaskId, model::TaskState};
+use wharf_model::{TaskState, ids::TaskId};
 use wharf_proto::history::{HOUR, MINUTE};
 use wharf_proto::v1::{NodeUsage, RecentUsage, StoredNames, UsageHistory, UsageQuery};
 

@@ -17,8 +17,6 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use thiserror::Error;
-use wharf_cluster::ids::TaskId;
-use wharf_cluster::model;
 use wharf_image::filesystem::fs_error::FsError;
 use wharf_image::images::ImagesError;
 use wharf_image::registry::{ImageVariant, RegistryError, ResolvedTag};
@@ -29,6 +27,8 @@ use wharf_image::{
     Change, ContainerView, Digest, ImageName, ImageNameError, ImageRecord, Images, LayerError, Platform,
     PruneResult, PullError, PullOptions, PullPolicy, SnapshotKey, StoredImage,
 };
+use wharf_model as model;
+use wharf_model::ids::TaskId;
 use wharf_units::text::quote_word;
 
 use crate::error::is_full_disk_error;

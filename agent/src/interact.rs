@@ -38,7 +38,7 @@ use tokio::sync::mpsc;
 use tokio_stream::{Stream, StreamExt};
 use tonic::{Code, Streaming};
 use wharf_build::exec::Builder;
-use wharf_cluster::ids::TaskId;
+use wharf_model::ids::TaskId;
 use wharf_proto::interact;
 use wharf_proto::v1::interaction::What;
 use wharf_proto::v1::server_frame::Frame;

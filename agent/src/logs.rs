@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use thiserror::Error;
 use tokio::sync::mpsc;
-use wharf_cluster::ids::TaskId;
 use wharf_files::run_blocking;
+use wharf_model::ids::TaskId;
 use wharf_proto::v1::stream_data::Data;
 use wharf_proto::v1::{LogEntry, LogsRequest, StreamData, TaskLogs};
 use wharf_runtime::logs::{Entry, LineReader, Start};

@@ -8,10 +8,10 @@ use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use subtle::ConstantTimeEq;
 use tokio::{net::TcpListener, sync::watch};
-use wharf_cluster::ids::{NodeId, TaskId};
 use wharf_engine::SwarmTask;
 use wharf_identity::{Admission, Listener};
 use wharf_metrics::{Container, Labels, Page, add_container, add_machine};
+use wharf_model::ids::{NodeId, TaskId};
 use wharf_proto::v1::{NodeDescription, NodeUsage};
 use wharf_units::{MAX_TEXT_BYTES, read_text};
 

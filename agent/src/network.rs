@@ -48,8 +48,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use thiserror::Error;
 use tokio::sync::watch;
-use wharf_cluster::ids::TaskId;
-use wharf_cluster::model::{AddressRange, AllowedSources, Port, PortRange, Protocol};
+use wharf_model::{AddressRange, AllowedSources, Port, PortRange, Protocol, ids::TaskId};
 use wharf_proto::v1::NetworkNews;
 use wharf_runtime::api::reports_full_disk;
 

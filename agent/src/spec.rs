@@ -15,8 +15,8 @@ mod process;
 use std::path::{Path, PathBuf};
 
 use thiserror::Error;
-use wharf_cluster::model::{ContainerSpec, NetworkMode};
 use wharf_image::ImageConfig;
+use wharf_model::{ContainerSpec, NetworkMode};
 use wharf_runtime::spec as runtime;
 use wharf_units::parse_signal;
 
@@ -35,7 +35,7 @@ pub use mounts::{
 };
 pub(crate) use pre_start::{create_step_container, describe_step};
 pub use process::{build_environment, choose_command};
-pub use wharf_cluster::model::choose_hostname;
+pub use wharf_model::choose_hostname;
 
 use crate::tasks::task::TaskAssignment;
 

@@ -15,8 +15,8 @@ use std::sync::Arc;
 use prost::Message;
 use redb::{DatabaseError, StorageBackend};
 use thiserror::Error;
-use wharf_cluster::ids::TaskId;
 use wharf_image::ImageRecord;
+use wharf_model::ids::TaskId;
 use wharf_proto::v1::{AssignedTask, Generation};
 
 use crate::tasks::task::Status;
@@ -284,7 +284,7 @@ impl From<DatabaseError> for StoreError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use wharf_cluster::model::TaskState;
+    use wharf_model::TaskState;
 
     fn task(id: u64) -> (TaskId, AssignedTask) {
         (TaskId(id), AssignedTask { id: TaskId(id).to_string(), ..AssignedTask::default() })

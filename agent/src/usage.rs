@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::UNIX_EPOCH;
 
 use procfs::{Current, CurrentSI, KernelStats, LoadAverage, Meminfo};
-use wharf_cluster::model::TaskState;
+use wharf_model::TaskState;
 use wharf_proto::v1::{CpuTimes, DiskUsage, FileSystemUsage, InterfaceUsage, MemoryUsage, NodeUsage};
 
 use crate::interact::to_usage;

@@ -67,9 +67,8 @@ use anyhow::Context;
 use parking_lot::Mutex;
 use thiserror::Error;
 use tokio::sync::{Notify, Semaphore, watch};
-use wharf_cluster::ids::TaskId;
-use wharf_cluster::model::{DesiredState, TaskState};
 use wharf_image::rootfs::mounts::UserNamespace;
+use wharf_model::{DesiredState, TaskState, ids::TaskId};
 use wharf_proto::v1::{self, Generation};
 use wharf_runtime::api::{ContainerRuntime, LogDriver, RuntimeError};
 
@@ -503,7 +502,7 @@ impl Worker {
         let specs = active.filter_map(|task| task.container.as_ref().ok());
         let secrets = &self.components.secrets;
         secrets.retain(specs.clone().flat_map(|spec| &spec.files));
-        secrets.project_files().retain(specs.flat_map(wharf_cluster::model::ContainerSpec::project_versions));
+        secrets.project_files().retain(specs.flat_map(wharf_model::ContainerSpec::project_versions));
     }
 
     /// Starts a runner for every idle task whose next step is not `Wait`. A task is *idle* while it has no

@@ -7,18 +7,18 @@ use std::time::{Duration, Instant};
 
 use prost::Message;
 
-use wharf_cluster::{
-    command::{Command, Envelope, NewTask, TaskReport},
+use wharf_controller::{base::settings::Timings, leader::decide::dispatcher::DispatcherState};
+use wharf_model::{
+    DesiredState, NetworkSpec, NetworkUse, NodeDescription, NodeState, ServiceSpec, Slot, StackSpec,
+    TaskState,
     ids::{NodeId, TaskId, Timestamp},
     level::Level,
-    model::{
-        DesiredState, NetworkSpec, NetworkUse, NodeDescription, NodeState, ServiceSpec, Slot, StackSpec,
-        TaskState,
-    },
+};
+use wharf_proto::v1::{ControllerMessage, Hello};
+use wharf_replicated::{
+    command::{Command, Envelope, NewTask, TaskReport},
     state::{Reply, State},
 };
-use wharf_controller::{base::settings::Timings, leader::decide::dispatcher::DispatcherState};
-use wharf_proto::v1::{ControllerMessage, Hello};
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
@@ -93,7 +93,7 @@ impl Leader {
             container: None,
             node_trouble: false,
             unhealthy: false,
-            hindrances: wharf_cluster::model::Hindrances::default(),
+            hindrances: wharf_model::Hindrances::default(),
             data: std::collections::BTreeMap::new(),
             never_started: false,
             exposed_port: None,

@@ -30,7 +30,7 @@ use crate::{
     },
     replica::{PublishedState, Raft, View},
 };
-use wharf_cluster::{ids::ControllerId, level::Level};
+use wharf_model::{ids::ControllerId, level::Level};
 
 /// Delay before a read is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(100);

@@ -49,7 +49,7 @@ use crate::{
     core::{Core, Extension, propose::WriteError},
     leader::dispatcher::Dispatcher,
 };
-use wharf_cluster::level::Level;
+use wharf_model::level::Level;
 
 /// Delay before restarting the leader's loops after one of them exited while this controller still leads.
 const RESTART_DELAY: Duration = Duration::from_millis(200);

@@ -16,7 +16,7 @@ use crate::{
     raft::leadership::Leadership,
     replica::{PublishedState, Raft},
 };
-use wharf_cluster::ids::ControllerId;
+use wharf_model::ids::ControllerId;
 
 /// Handles for the two loops that monitor the peers: the status exchange and the address search.
 #[derive(Clone)]

@@ -12,13 +12,15 @@ use crate::raft::{
     ApplyError, ConfState, MemberChange, RaftHandle, RestoreError, SnapshotDecoder, SnapshotEncoder,
     StateMachine,
 };
-use wharf_cluster::{
-    event::Event,
+use wharf_codec::{decode_command, decode_snapshot, encode_snapshot};
+use wharf_model::{
     level::Level,
     planted_bugs::{self, Bug},
+};
+use wharf_replicated::{
+    event::Event,
     state::{Outcome, State},
 };
-use wharf_codec::{decode_command, decode_snapshot, encode_snapshot};
 
 /// Number of batches that a subscriber may fall behind.
 const SUBSCRIBER_QUEUE: usize = 4096;
@@ -266,12 +268,9 @@ impl StateMachine for Replica {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use wharf_cluster::{
-        command::{Command, Envelope},
-        ids::Timestamp,
-        model::NodeDescription,
-    };
     use wharf_codec::encode_command;
+    use wharf_model::{NodeDescription, ids::Timestamp};
+    use wharf_replicated::command::{Command, Envelope};
 
     fn register(hostname: &str) -> Vec<u8> {
         let description = NodeDescription { hostname: hostname.to_owned(), ..NodeDescription::default() };

@@ -32,7 +32,7 @@ use crate::{
 };
 use stacks::{outdated, plan::plan};
 use std::{cell::OnceCell, time::Duration};
-use wharf_cluster::model::FileKind;
+use wharf_model::FileKind;
 
 /// Runs a command, and adds suggestions for misspelled names to its failure.
 ///

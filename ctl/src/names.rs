@@ -13,7 +13,7 @@ use crate::{
     project::find_local_stack,
 };
 use std::{collections::BTreeSet, sync::Mutex};
-use wharf_cluster::{local_name::SEPARATOR, model::RUN_STACK};
+use wharf_model::{RUN_STACK, local_name::SEPARATOR};
 use wharf_proto::v1::{GetRequest, Kind, Service};
 
 /// Label with the name of the project on each container that `docker compose` creates.

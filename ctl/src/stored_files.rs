@@ -5,7 +5,7 @@ use std::{
     io::{self, Read},
     path::Path,
 };
-use wharf_cluster::model::FileKind;
+use wharf_model::FileKind;
 
 /// Reads the file of a secret or config. `-` is standard input.
 ///

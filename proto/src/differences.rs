@@ -6,10 +6,11 @@ use crate::{
     v1::{self, PlanStackResponse},
 };
 use std::fmt;
-use wharf_cluster::{diff::Difference, keywords::Keyword};
+use wharf_model::keywords::Keyword;
+use wharf_replicated::diff::Difference;
 use wharf_units::text::escape_value;
 
-pub use wharf_cluster::diff::{DifferenceKind, Disclosure};
+pub use wharf_replicated::diff::{DifferenceKind, Disclosure};
 
 impl From<Difference> for v1::Difference {
     fn from(difference: Difference) -> Self {

@@ -2,11 +2,13 @@
 
 use crate::v1::{KeptService, Node, Release, ReleaseService, Route, Service, Stack, Task, TemplateVersion};
 use std::collections::BTreeMap;
-pub use wharf_cluster::model::strip_digest;
-use wharf_cluster::{
+pub use wharf_model::strip_digest;
+use wharf_model::{
+    Activity, Commit, DesiredState, NodeState, RUN_STACK, ServiceSpec, TaskState, TaskTemplate,
+};
+use wharf_replicated::{
     access::is_route_label,
     diff::{Difference, diff_templates, list_settings},
-    model::{Activity, Commit, DesiredState, NodeState, RUN_STACK, ServiceSpec, TaskState, TaskTemplate},
 };
 pub use wharf_units::{format_bytes, format_span};
 
@@ -123,7 +125,7 @@ pub fn format_route_tasks(route: &Route) -> String {
 #[must_use]
 pub fn describe_scaling(service: &Service) -> String {
     let Some(policy) = service.spec.as_ref().and_then(|spec| spec.scale) else { return String::new() };
-    let settings = wharf_cluster::model::ScalePolicy::from(policy).list_settings();
+    let settings = wharf_model::ScalePolicy::from(policy).list_settings();
     let settings = Vec::from_iter(settings.iter().map(|(key, value)| format!("{key} {value}"))).join(", ");
     let scaling = service.scaling.as_deref();
     let awake_reason = scaling.map_or("", |scaling| scaling.awake_reason.as_str());

@@ -6,10 +6,10 @@
 //! number's bits. The other digits are a hash of the number.
 
 use sha2::{Digest, Sha256};
-use wharf_cluster::{
+use wharf_model::{
+    RUN_STACK,
     expand::NAMESPACE_LABEL,
     ids::{NodeId, ServiceId, TaskId},
-    model::RUN_STACK,
 };
 
 /// Number of digits of a 64-bit number in base 36.

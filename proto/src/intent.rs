@@ -1,7 +1,7 @@
 //! The amendments with which the controller answers the intent of a change.
 
 use crate::v1::{SpecAmendments, StackSpec};
-use wharf_cluster::{keywords::Keyword, model::RestartCondition};
+use wharf_model::{RestartCondition, keywords::Keyword};
 
 impl SpecAmendments {
     /// Turns the requested spec into the final one, for which the plan was made.

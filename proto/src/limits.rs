@@ -2,8 +2,7 @@
 //! small.
 
 use crate::convert::Invalid;
-use wharf_cluster::ids::Millis;
-use wharf_cluster::local_name::SEPARATOR;
+use wharf_model::{ids::Millis, local_name::SEPARATOR};
 use wharf_units::text::escape_value;
 
 /// Longest name of a stack or service, in bytes.

@@ -20,7 +20,7 @@ use std::io::{Read, Write};
 use flate2::{Compression, read::DeflateDecoder, write::DeflateEncoder};
 use prost::Message;
 use thiserror::Error;
-use wharf_cluster::ids::TaskId;
+use wharf_model::ids::TaskId;
 
 use crate::v1::{NetworkNews, PackedNetworkLists};
 pub use tasks::{TaskChanges, TaskRow};

@@ -9,9 +9,9 @@ use crate::{
     v1::{PlanStackResponse, PlannedNote},
 };
 use std::collections::{BTreeMap, BTreeSet};
-use wharf_cluster::{keywords::Keyword, model::note::Note};
+use wharf_model::{keywords::Keyword, note::Note};
 
-pub use wharf_cluster::model::note::{NoteKind, Severity};
+pub use wharf_model::note::{NoteKind, Severity};
 
 /// Largest number of facts that one note shows.
 const MAX_FACTS: usize = 4;

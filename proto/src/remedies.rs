@@ -1,7 +1,7 @@
 //! Advice with a command. The command is a list of words, and becomes text only where it is shown, because
 //! only that place knows which `--context` its reader needs.
 
-use wharf_cluster::keywords::Keyword;
+use wharf_model::keywords::Keyword;
 use wharf_units::{CommandLine, text::escape_value};
 
 use crate::v1::Remedy;

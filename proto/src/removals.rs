@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use wharf_cluster::ids::Timestamp;
+use wharf_model::ids::Timestamp;
 use wharf_units::{CommandLine, format_span};
 
 use crate::v1::{Loss, LossKind};

@@ -3,11 +3,8 @@
 
 use crate::v1::{PlanIntent, ServiceSpec, SpecAmendments, StackSpec, service_spec::Mode};
 use std::collections::BTreeSet;
-use wharf_cluster::{
-    keywords::Keyword,
-    model::{Condition, RestartOrigin, ServiceName, Strategy},
-    state::State,
-};
+use wharf_model::{Condition, RestartOrigin, ServiceName, Strategy, keywords::Keyword};
+use wharf_replicated::state::State;
 
 /// Returns the amendments with which the services in `state` keep their restart conditions.
 #[must_use]

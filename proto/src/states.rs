@@ -6,12 +6,9 @@
 
 use crate::{stored_texts, v1};
 use std::collections::BTreeSet;
-use wharf_cluster::{
-    keywords::Keyword,
-    model::{
-        Activity, Availability, ContainerHealth, ContainerPhase, DesiredState, ExecutionState, NodeState,
-        Progress, ReleaseOrigin, ReleaseOutcome, RolloutState, TaskState,
-    },
+use wharf_model::{
+    Activity, Availability, ContainerHealth, ContainerPhase, DesiredState, ExecutionState, NodeState,
+    Progress, ReleaseOrigin, ReleaseOutcome, RolloutState, TaskState, keywords::Keyword,
 };
 
 impl v1::Task {

@@ -1,6 +1,6 @@
 //! Reads the differences and notes that were stored below feature level 9, which have only their texts.
 
-use wharf_cluster::diff::{Difference, DifferenceKind};
+use wharf_replicated::diff::{Difference, DifferenceKind};
 
 /// Parses a text such as `image: web:1 -> web:2`.
 pub(crate) fn parse_difference(text: &str) -> Difference {

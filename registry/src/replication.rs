@@ -1,6 +1,6 @@
 //! Replication of a store in a directory: one replica, the primary, serves clients, and the other replicas,
 //! the standbys, copy its objects. The leader of the cluster's controllers assigns these roles. The *epoch*
-//! counts the changes of the primary. `wharf_cluster::registry_roles` has the rules, and the reasons why they
+//! counts the changes of the primary. `wharf_leader::registry_roles` has the rules, and the reasons why they
 //! are safe.
 //!
 //! * `reports`: reports to the leader every second, and applies the role in its response.
@@ -22,8 +22,8 @@ use anyhow::Result;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use uuid::Uuid;
-use wharf_cluster::model::{RegistryReplica, RegistryRoles};
 use wharf_files::clock::read_clock;
+use wharf_model::{RegistryReplica, RegistryRoles};
 use wharf_standby::registry::Primary;
 
 use crate::access::ACCOUNT_RECORDS;

@@ -7,7 +7,7 @@ released_commit=ed7807967
 released_level=9
 # A test on machines starts at this level, and its upgrade raises it. So it is the released level only if the source has a newer one.
 start_level=$released_level
-grep -q "Level = Level($((released_level + 1)));" "$root_dir/crates/cluster/src/level.rs" || start_level=$((released_level - 1))
+grep -q "Level = Level($((released_level + 1)));" "$root_dir/crates/cluster/model/src/level.rs" || start_level=$((released_level - 1))
 
 # build_release VERSION deb|all: builds a release from optimised programs, or from those in WHARF_BIN_DIR.
 build_release() { WHARF_PACKAGE_DIR=$work/$1 WHARF_PACKAGE_VERSION=$1 WHARF_PACKAGE_QUICK=$2 "$root_dir/deploy/package" >/dev/null; }

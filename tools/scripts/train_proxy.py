@@ -71,7 +71,7 @@ class TaskServer(ThreadingHTTPServer):
 
 
 class Proxy:
-    """Process of the proxy, controlled as by an agent (crates/routes/src/control.rs)."""
+    """Process of the proxy, controlled as by an agent (crates/cluster/routes/src/control.rs)."""
 
     def __init__(self, program, directory):
         self.socket_path = str(directory / "socket")

@@ -9,7 +9,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 use wharf_adopt::api::{Container, ListedContainer, RestartPolicy, Service};
-use wharf_cluster::model::Protocol;
+use wharf_model::Protocol;
 use wharf_proto::v1::AdoptionRecord;
 
 use super::docker::{Docker, Inspection, if_found, parse, send};

@@ -3,8 +3,8 @@
 use anyhow::{Context, Result};
 use serde_json::{Map, Value, json};
 use wharf_adopt::api::{Container, Endpoint, Network, Whole};
-use wharf_cluster::model::ImageParts;
 use wharf_image::Images;
+use wharf_model::ImageParts;
 use wharf_proto::v1::AdoptionRecord;
 
 use super::containers::HOLDER_LABEL;

@@ -12,8 +12,7 @@ use backon::{BackoffBuilder, ExponentialBuilder};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
-use wharf_cluster::ids::TaskId;
-use wharf_cluster::model::CsiRole;
+use wharf_model::{CsiRole, ids::TaskId};
 use wharf_proto::v1::{CsiPlugin, NodeDescription};
 
 use crate::error::format_error;

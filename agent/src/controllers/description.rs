@@ -11,9 +11,8 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::sleep;
-use wharf_cluster::ids::NodeId;
-use wharf_cluster::model::FIREWALL_TOPIC;
 use wharf_image::Platform;
+use wharf_model::{FIREWALL_TOPIC, ids::NodeId};
 use wharf_proto::v1::{self, NodeDescription};
 use wharf_runtime::host::HostFacts;
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::sleep;
-use wharf_cluster::model::TroubleCause;
+use wharf_model::TroubleCause;
 use wharf_proto::v1::NodeDescription;
 
 use crate::host::disk::{DiskState, describe_full_disk};

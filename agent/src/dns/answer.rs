@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use hickory_resolver::proto::op::{Query, ResponseCode};
 use hickory_resolver::proto::rr::rdata::{PTR, SRV};
 use hickory_resolver::proto::rr::{DNSClass, Name, RData, Record, RecordType};
-use wharf_cluster::model::Protocol;
+use wharf_model::Protocol;
 
 use super::index::{DnsClient, NameIndex, NameTarget};
 use super::message::Answer;

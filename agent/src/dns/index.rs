@@ -18,9 +18,11 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use wharf_cluster::ids::{ServiceId, TaskId};
-use wharf_cluster::local_name::local_name;
-use wharf_cluster::model::Protocol;
+use wharf_model::{
+    Protocol,
+    ids::{ServiceId, TaskId},
+    local_name::local_name,
+};
 
 use crate::network::address::{dual_stack_addresses, ipv4_of};
 use crate::network::view::{self, ClientTask, ClusterView, ComposeTask, DnsData, ViewChange};

@@ -8,8 +8,10 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use hickory_resolver::proto::op::Query;
 use hickory_resolver::proto::rr::{Name, RecordType};
-use wharf_cluster::ids::{NodeId, ServiceId, TaskId};
-use wharf_cluster::model::Protocol;
+use wharf_model::{
+    Protocol,
+    ids::{NodeId, ServiceId, TaskId},
+};
 
 use crate::network::view::{ClusterView, DnsData, NodeNetwork, Service, ServiceNetwork, TaskEndpoint};
 
@@ -50,7 +52,7 @@ fn service(stack: &str, name: &str, networks: &[(u32, &str)]) -> Service {
         version_ports: BTreeMap::new(),
         route_digest: 0,
         limited_ports: BTreeMap::new(),
-        allowed_sources: wharf_cluster::model::AllowedSources::default(),
+        allowed_sources: wharf_model::AllowedSources::default(),
     }
 }
 

@@ -10,8 +10,8 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::{getsockopt, sockopt};
 use rustix::fs::{AtFlags, statat};
 use tokio::net::UnixStream;
-use wharf_cluster::access::mounts_socket;
-use wharf_cluster::ids::TaskId;
+use wharf_model::ids::TaskId;
+use wharf_replicated::access::mounts_socket;
 
 use crate::worker::Worker;
 

@@ -9,9 +9,9 @@ use tokio::net::UnixStream;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Streaming};
-use wharf_cluster::ids::TaskId;
 use wharf_engine::refuse_connection;
 use wharf_identity::Dialer;
+use wharf_model::ids::TaskId;
 use wharf_proto::v1::EngineData;
 use wharf_proto::v1::engine_api_client::EngineApiClient;
 

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::timeout;
-use wharf_cluster::ids::TaskId;
 use wharf_image::rootfs::file_copy::{FileHandle, visit_tree};
+use wharf_model::ids::TaskId;
 use wharf_proto::history::{MAX_DIRECTORY_BYTES, MAX_LARGEST_CONTAINERS};
 use wharf_proto::v1::ContainerFiles;
 

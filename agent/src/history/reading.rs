@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use wharf_cluster::{ids::TaskId, model::MAX_MEASURED_TASKS};
+use wharf_model::{MAX_MEASURED_TASKS, ids::TaskId};
 use wharf_proto::v1::{InterfaceUsage, Kind, NodeUsage, Usage};
 
 use super::sample::{Sample, Subject, Totals, Value, list_series};

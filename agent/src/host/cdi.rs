@@ -371,7 +371,7 @@ devices:
         let names: Vec<&str> = devices.iter().map(|device| device.name.as_str()).collect();
         assert_eq!(names, [format!("{kind}={longest}")]);
         let description = wharf_proto::v1::NodeDescription { devices, ..Default::default() };
-        let accepted = wharf_cluster::model::NodeDescription::try_from(description).unwrap();
+        let accepted = wharf_model::NodeDescription::try_from(description).unwrap();
         assert_eq!(accepted.devices.len(), 1);
     }
 

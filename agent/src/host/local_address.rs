@@ -7,7 +7,7 @@ use std::net::{IpAddr, ToSocketAddrs, UdpSocket};
 use nix::ifaddrs::getifaddrs;
 use nix::sys::socket::getsockopt;
 use nix::sys::socket::sockopt::IpMtu;
-use wharf_cluster::peer_paths::is_vpn_interface;
+use wharf_replicated::peer_paths::is_vpn_interface;
 
 /// Address outside of every network of the cluster, from a range reserved for documentation (RFC 5737). The
 /// route to it shows which address the machine uses for connections that leave the cluster. Nothing is sent

@@ -6,10 +6,8 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use tokio::sync::mpsc;
 use wharf_build::exec::Builder;
-use wharf_cluster::model::{MAX_IMAGE_VOLUMES, PullPolicy};
-use wharf_cluster::named_versions::find_named_version;
-use wharf_cluster::versions::VersionRange;
 use wharf_image::{ImageName, ImagesError, Platform, PushError, StoredImage};
+use wharf_model::{MAX_IMAGE_VOLUMES, PullPolicy, versions::VersionRange};
 use wharf_proto::v1::node_images_reply::Reply;
 use wharf_proto::v1::node_images_request::What;
 use wharf_proto::v1::stream_data::Data;
@@ -17,6 +15,7 @@ use wharf_proto::v1::{
     CopyImage, DeclaredVolumes, ImageTags, ImageVariant, ImageVariants, NodeImage, NodeImageList,
     NodeImagesPruned, NodeImagesReply, NodeImagesRequest, ProbeImage, StreamData,
 };
+use wharf_replicated::named_versions::find_named_version;
 
 use super::details::parse_creation_time;
 use super::garbage_collection::CONTEXT_RETENTION;

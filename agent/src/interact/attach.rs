@@ -12,7 +12,7 @@
 use std::time::Duration;
 
 use tonic::Code;
-use wharf_cluster::model::{ContainerPhase, TaskState, Terminal};
+use wharf_model::{ContainerPhase, TaskState, Terminal};
 use wharf_proto::v1::server_frame::Frame;
 use wharf_proto::v1::{Attach, Begun, Ended};
 use wharf_runtime::api::{AttachOptions, CommandError, RuntimeError};

@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use tonic::Code;
-use wharf_cluster::model::{ContainerPhase, INGRESS_NETWORK};
+use wharf_model::{ContainerPhase, INGRESS_NETWORK};
 use wharf_proto::v1::checkpoint_action::Action;
 use wharf_proto::v1::server_frame::Frame;
 use wharf_proto::v1::{

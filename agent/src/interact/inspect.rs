@@ -6,9 +6,9 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use wharf_cluster::ids::TaskId;
 use wharf_files::mount_table::{MountEntry, read_mounts};
 use wharf_image::{ImageConfig, ImageName};
+use wharf_model::ids::TaskId;
 use wharf_proto::v1::server_frame::Frame;
 use wharf_proto::v1::{ContainerPaths, Ended, Live, LiveMount, UpdateContainer};
 use wharf_runtime::api::RuntimeError;

@@ -10,12 +10,12 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status, Streaming};
-use wharf_cluster::databases::runs_database_server;
 use wharf_proto::interact::starts_container;
 use wharf_proto::v1::client_frame::Frame as FromClient;
 use wharf_proto::v1::server_frame::Frame;
 use wharf_proto::v1::stream_data::Data;
 use wharf_proto::v1::{ClientFrame, LogEntry, LogsRequest, ServerFrame, TaskInteraction};
+use wharf_replicated::databases::runs_database_server;
 use wharf_runtime::logs::Entry;
 
 use super::LocalApi;

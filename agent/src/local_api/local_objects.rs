@@ -13,8 +13,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tokio::sync::watch;
 use tonic::Status;
-use wharf_cluster::ids::TaskId;
-use wharf_cluster::local_name::{creating_node, local_name};
+use wharf_model::{
+    ids::TaskId,
+    local_name::{creating_node, local_name},
+};
 use wharf_proto::v1::object::Object as ObjectKind;
 use wharf_proto::v1::{self, AssignedTask, GetRequest, GetResponse, Kind, NodeDescription, TaskReport};
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-pub use wharf_cluster::model::{IPV6_PREFIX_LENGTH, Subnet, ipv6_of};
+pub use wharf_model::{IPV6_PREFIX_LENGTH, Subnet, ipv6_of};
 
 /// IPv6 addresses of containers and services, as [`ipv6_of`] returns them.
 pub const IPV6_NETWORK: &str = "fd77:6861:7266:1::/96";

@@ -10,9 +10,9 @@ use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use wharf_cluster::ids::TaskId;
-use wharf_cluster::model::{self, AllowedSources, INGRESS_NETWORK, Protocol};
 use wharf_files::{Durability, if_exists, write_atomically};
+use wharf_model as model;
+use wharf_model::{AllowedSources, INGRESS_NETWORK, Protocol, ids::TaskId};
 
 use super::NetworkError;
 use super::address::{Cidr, dual_stack_addresses, ipv6_of};

@@ -18,8 +18,8 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use thiserror::Error;
-use wharf_cluster::ids::TaskId;
 use wharf_files::{Durability, if_exists, write_atomically};
+use wharf_model::ids::TaskId;
 
 use super::view::CniNetwork;
 use list::PluginList;

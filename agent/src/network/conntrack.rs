@@ -25,7 +25,7 @@ use nix::errno::Errno;
 use nix::ifaddrs::getifaddrs;
 use parking_lot::Mutex;
 use rtnetlink::packet_core::{NLM_F_ACK, NLM_F_DUMP};
-use wharf_cluster::model::Protocol;
+use wharf_model::Protocol;
 
 use super::netfilter::{Message, Socket, encode_bytes, encode_nested, encode_number, find_attribute};
 use super::rules::UdpTargets;

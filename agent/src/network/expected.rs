@@ -13,8 +13,7 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
-use wharf_cluster::ids::TaskId;
-use wharf_cluster::model::Subnet;
+use wharf_model::{Subnet, ids::TaskId};
 
 use super::address::{Cidr, both_addresses, dual_stack_addresses, ipv6_of};
 use super::mtu::{DEFAULT_MTU, fit_route_mtu};

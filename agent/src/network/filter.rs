@@ -27,7 +27,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
-use wharf_cluster::model::Protocol;
+use wharf_model::Protocol;
 
 use super::NetworkError;
 use super::conntrack::StoppedTasks;

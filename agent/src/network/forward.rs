@@ -14,7 +14,7 @@ use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{sleep, timeout};
-use wharf_cluster::model::{AddressRange, Protocol};
+use wharf_model::{AddressRange, Protocol};
 
 /// Timeout for connecting to a container.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);

@@ -12,7 +12,7 @@ use tokio::net::{TcpListener, UdpSocket};
 use tokio::runtime::Handle;
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
-use wharf_cluster::model::Protocol;
+use wharf_model::Protocol;
 
 use crate::network::forward::{allow_everybody, forward_tcp, forward_udp};
 

@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
-use wharf_cluster::ids::TaskId;
+use wharf_model::ids::TaskId;
 
 use super::NetworkError;
 

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, setns, unshare};
-use wharf_cluster::ids::TaskId;
 use wharf_files::if_exists;
+use wharf_model::ids::TaskId;
 use wharf_runtime::host::choose_ping_group_range;
 use wharf_runtime::namespace_thread::run_on_new_thread;
 

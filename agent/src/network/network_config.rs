@@ -15,9 +15,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
-use wharf_cluster::ids::NodeId;
-use wharf_cluster::model::{INGRESS_NETWORK, Subnet};
-use wharf_cluster::peer_paths::PeerPath;
+use wharf_model::{INGRESS_NETWORK, Subnet, ids::NodeId};
+use wharf_replicated::peer_paths::PeerPath;
 
 use super::path_fault::PathFault;
 use super::view::{ClusterView, NodeNetwork, PeerNode, ViewChange};

@@ -2,7 +2,7 @@
 //! node's view of the cluster (`view.rs`).
 
 use serde::{Deserialize, Serialize};
-use wharf_cluster::ids::NodeId;
+use wharf_model::ids::NodeId;
 
 /// Path to a node. Plain and encrypted packets use different UDP ports, so a node can have one path for each
 /// kind.

@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
 
 use imbl::OrdMap;
-use wharf_cluster::ids::{NodeId, ServiceId, TaskId};
+use wharf_model::ids::{NodeId, ServiceId, TaskId};
 
 use super::mtu::calculate_network_mtu;
 use super::path_fault::{Path, PathFault};

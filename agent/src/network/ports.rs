@@ -20,8 +20,7 @@ use std::time::Instant;
 use nix::errno::Errno;
 use nix::sys::socket::sockopt::{ReuseAddr, ReusePort};
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, SockaddrIn, bind, setsockopt, socket};
-use wharf_cluster::ids::TaskId;
-use wharf_cluster::model::{Port, PortMode, PortRange, Protocol};
+use wharf_model::{Port, PortMode, PortRange, Protocol, ids::TaskId};
 use wharf_runtime::host::is_rootless;
 
 use super::loopback::LoopbackListener;

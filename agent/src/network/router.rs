@@ -39,8 +39,10 @@ use async_trait::async_trait;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
-use wharf_cluster::ids::{NodeId, TaskId};
-use wharf_cluster::model::{AddressRange, AllowedSources, Protocol};
+use wharf_model::{
+    AddressRange, AllowedSources, Protocol,
+    ids::{NodeId, TaskId},
+};
 use wharf_proto::v1::NetworkNews;
 
 use super::address::{Subnet, subnet_candidates};

@@ -24,7 +24,7 @@ mod udp;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
-use wharf_cluster::model::{Protocol, Subnet};
+use wharf_model::{Protocol, Subnet};
 
 use super::view::{ClusterView, Service};
 pub(super) use entries::{Chain, Change, Entrance, Field, Key, Selection, Value};

@@ -2,8 +2,10 @@
 //! replace and contradict each other.
 
 use fastrand::Rng;
-use wharf_cluster::ids::{NodeId, ServiceId, TaskId};
-use wharf_cluster::model::INGRESS_NETWORK;
+use wharf_model::{
+    INGRESS_NETWORK,
+    ids::{NodeId, ServiceId, TaskId},
+};
 use wharf_proto::v1::{
     CanaryShare, IngressPort, NetworkNews, NetworkPeer, NodeNetwork, PeerChanges, ServiceEndpoint,
     ServiceNetwork, TaskEndpoint,

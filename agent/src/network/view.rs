@@ -12,10 +12,12 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
-use wharf_cluster::ids::{NodeId, ServiceId, TaskId};
-use wharf_cluster::model::{AddressRange, AllowedSources, INGRESS_NETWORK, Protocol, Subnet};
-use wharf_cluster::peer_paths::PeerPath;
+use wharf_model::{
+    AddressRange, AllowedSources, INGRESS_NETWORK, Protocol, Subnet,
+    ids::{NodeId, ServiceId, TaskId},
+};
 use wharf_proto::v1;
+use wharf_replicated::peer_paths::PeerPath;
 use wharf_routes::control::CanaryShare;
 
 use super::RequestedNetwork;

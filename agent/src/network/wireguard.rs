@@ -23,8 +23,8 @@ use std::time::Duration;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use serde::{Deserialize, Serialize};
-use wharf_cluster::ids::NodeId;
-use wharf_cluster::peer_paths::PeerPath;
+use wharf_model::ids::NodeId;
+use wharf_replicated::peer_paths::PeerPath;
 
 use super::address::Cidr;
 pub(super) use endpoints::KEEPALIVE_SECONDS;

@@ -71,7 +71,7 @@ pub(crate) async fn load_or_join(
         advertise_address: String::new(),
         names: Vec::new(),
         description: Some(description),
-        level: wharf_cluster::level::Level::NEWEST.0.into(),
+        level: wharf_model::level::Level::NEWEST.0.into(),
     };
     let joined = join_with_retries(controller_addresses, token, &details, &directory)
         .await

@@ -342,7 +342,7 @@ mod tests {
         let host = HostFacts::detect().unwrap();
         let address = find_address(&["127.0.0.1:7400".into()]);
         let sent = describe_node(&settings, &host, address, vec!["wharf".into()]);
-        let accepted = wharf_cluster::model::NodeDescription::try_from(sent).unwrap();
+        let accepted = wharf_model::NodeDescription::try_from(sent).unwrap();
         assert_eq!((accepted.hostname.as_str(), accepted.address.as_str()), ("n1", "127.0.0.1"));
         assert_eq!(accepted.platform.os, "linux");
         assert!(accepted.nano_cpus > 0 && accepted.memory > 0 && !accepted.kernel.is_empty());

@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 
-use wharf_cluster::model::INGRESS_NETWORK;
+use wharf_model::INGRESS_NETWORK;
 use wharf_routes::control::{Server, Servers};
 use wharf_routes::table::{Reach, Table};
 

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 use serde::{Deserialize, Serialize};
-use wharf_cluster::model::AddressRange;
+use wharf_model::AddressRange;
 
 use super::holder::AGENT_CGROUP;
 use super::host::find_cgroup;

@@ -12,8 +12,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use tokio::sync::{Mutex, watch};
-use wharf_cluster::ids::TaskId;
-use wharf_cluster::model::{AllowedSources, Port, Protocol};
+use wharf_model::{AllowedSources, Port, Protocol, ids::TaskId};
 use wharf_proto::v1::NetworkNews;
 
 use super::Namespaces;
@@ -409,7 +408,7 @@ mod tests {
     use std::io::{BufRead, BufReader, Write};
     use std::os::unix::net::UnixListener;
     use std::path::Path;
-    use wharf_cluster::model::PortRange;
+    use wharf_model::PortRange;
 
     /// Network with one task, whose address changes with its networks. Its ports are the requested ones.
     #[derive(Default)]

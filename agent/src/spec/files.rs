@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use wharf_cluster::model::Dns;
+use wharf_model::Dns;
 
 /// Text that stands for the address of the node in a task's extra hosts, as in Docker.
 const HOST_GATEWAY: &str = "host-gateway";

@@ -1,9 +1,8 @@
 //! Determines a container's health check: the task's, the image's, or the image's command with the task's
 //! intervals.
 
-use wharf_cluster::ids::Millis;
-use wharf_cluster::model::{ContainerSpec, HealthCheck, HealthTest};
 use wharf_image::{Healthcheck, ImageConfig};
+use wharf_model::{ContainerSpec, HealthCheck, HealthTest, ids::Millis};
 
 /// Returns the health check of a container, if it has one.
 pub fn find_health_check(spec: &ContainerSpec, image: &ImageConfig) -> Option<HealthCheck> {

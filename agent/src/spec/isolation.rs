@@ -1,7 +1,8 @@
 //! Converts the settings that isolate a container from the node and from other containers, such as
 //! namespaces, capabilities and devices.
 
-use wharf_cluster::model::{self as cluster, ContainerSpec};
+use wharf_model as cluster;
+use wharf_model::ContainerSpec;
 use wharf_runtime::spec as runtime;
 
 use super::SpecError;

@@ -1,6 +1,7 @@
 //! Converts the resource limits of a container for the runtime.
 
-use wharf_cluster::model::{self as cluster, ContainerSpec};
+use wharf_model as cluster;
+use wharf_model::ContainerSpec;
 use wharf_runtime::spec as runtime;
 
 use super::SpecError;

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
-use wharf_cluster::ids::Millis;
+use wharf_model::ids::Millis;
 
 use anyhow::{Context, Result, bail};
 use base64::Engine;

@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 
 use regex::Regex;
-use wharf_cluster::model::ContainerSpec;
 use wharf_engine::LogSource;
 use wharf_image::ImageConfig;
+use wharf_model::ContainerSpec;
 use wharf_proto::v1;
 use wharf_runtime::logs::LogDriver;
 

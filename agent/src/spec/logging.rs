@@ -1,7 +1,7 @@
 //! Converts Docker's log options into the options of the runtime.
 
 use anyhow::anyhow;
-use wharf_cluster::model::ContainerSpec;
+use wharf_model::ContainerSpec;
 use wharf_proto::convert::check_line;
 use wharf_runtime::logs::{LogDriver, LogOptions};
 

@@ -7,11 +7,11 @@
 
 use std::path::{Component, Path, PathBuf};
 
-use wharf_cluster::docker_socket::is_cluster_socket;
-use wharf_cluster::ids::TaskId;
-use wharf_cluster::keywords::Keyword;
-use wharf_cluster::model::{ContainerSpec, Mount, MountKind, Propagation, Submounts};
 use wharf_image::ImageConfig;
+use wharf_model::{
+    ContainerSpec, Mount, MountKind, Propagation, Submounts, docker_socket::is_cluster_socket, ids::TaskId,
+    keywords::Keyword,
+};
 use wharf_proto::project::{CONTENT_NAME, join_paths};
 
 use super::SpecError;

@@ -3,9 +3,8 @@
 
 use std::path::{Path, PathBuf};
 
-use wharf_cluster::ids::TaskId;
-use wharf_cluster::model::{ContainerSpec, Hook, Isolation};
 use wharf_image::ImageConfig;
+use wharf_model::{ContainerSpec, Hook, Isolation, ids::TaskId};
 use wharf_runtime::spec as runtime;
 
 use super::{SpecError, check_user_namespace, choose_command};

@@ -1,7 +1,7 @@
 //! Determines a container's command and environment from its task and its image.
 
-use wharf_cluster::model::ContainerSpec;
 use wharf_image::ImageConfig;
+use wharf_model::ContainerSpec;
 
 use super::SpecError;
 use crate::tasks::task::TaskAssignment;

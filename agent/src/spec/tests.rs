@@ -3,12 +3,12 @@
 
 use super::*;
 use std::collections::BTreeMap;
-use wharf_cluster::ids::{Millis, TaskId};
-use wharf_cluster::model::{
+use wharf_image::Healthcheck;
+use wharf_model::{
     DesiredState, Dns, HealthCheck, HealthTest, Isolation, KernelSettings, Mount, MountKind, Reservation,
     Resources, Ulimit,
+    ids::{Millis, TaskId},
 };
-use wharf_image::Healthcheck;
 
 fn task(spec: ContainerSpec) -> TaskAssignment {
     TaskAssignment {
@@ -37,7 +37,7 @@ fn task(spec: ContainerSpec) -> TaskAssignment {
         predecessors: Vec::new(),
         moving: None,
         origin: None,
-        allowed_sources: wharf_cluster::model::AllowedSources::default(),
+        allowed_sources: wharf_model::AllowedSources::default(),
         id: TaskId(35),
         name: "shop/web.3".into(),
         stack: "shop".into(),

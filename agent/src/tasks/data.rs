@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-use wharf_cluster::model::{DataFinding, DataId, Mount, MountKind, RUN_STACK};
+use wharf_model::{DataFinding, DataId, Mount, MountKind, RUN_STACK};
 
 use super::task::TaskAssignment;
 

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 use nix::sys::statfs::{TMPFS_MAGIC, statfs};
-use wharf_cluster::model::{FileUse, decode_marked_values, insert_marked_values};
+use wharf_model::{FileUse, decode_marked_values, insert_marked_values};
 
 use super::secrets::Secrets;
 
@@ -47,7 +47,7 @@ pub fn insert_encrypted_values(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use wharf_cluster::model::{ENVIRONMENT_TARGET, FileKind};
+    use wharf_model::{ENVIRONMENT_TARGET, FileKind};
     use wharf_proto::v1::AssignedFile;
 
     #[test]

@@ -13,7 +13,7 @@ use wharf_units::text::clean_output_line;
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use wharf_cluster::model::{ContainerHealth, HealthCheck, HealthTest};
+use wharf_model::{ContainerHealth, HealthCheck, HealthTest};
 use wharf_proto::v1::HealthResult;
 use wharf_runtime::api::{ContainerRuntime, ExecOutput, ExecSpec, RuntimeError};
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use wharf_cluster::model::Hook;
+use wharf_model::Hook;
 use wharf_runtime::api::{ContainerRuntime, ExecSpec};
 use wharf_runtime::spec::User;
 

@@ -15,9 +15,9 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use wharf_cluster::ids::Timestamp;
-use wharf_cluster::model::{
+use wharf_model::{
     ContainerPhase, ContainerRestart, ContainerSpec, ContainerState, KernelSettings, Lifecycle, Resources,
+    ids::Timestamp,
 };
 use wharf_proto::{
     Invalid,

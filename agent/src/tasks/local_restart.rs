@@ -4,8 +4,7 @@
 
 use std::time::Duration;
 
-use wharf_cluster::ids::Timestamp;
-use wharf_cluster::model::{RestartCondition, RestartPolicy, TaskState, calculate_restart_delay};
+use wharf_model::{RestartCondition, RestartPolicy, TaskState, calculate_restart_delay, ids::Timestamp};
 
 /// Restarts of a task's program by its node.
 #[derive(Debug, Clone, Default)]
@@ -71,7 +70,7 @@ impl LocalRestarts {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use wharf_cluster::ids::Millis;
+    use wharf_model::ids::Millis;
 
     fn policy(condition: RestartCondition, max_attempts: Option<u32>) -> RestartPolicy {
         RestartPolicy { condition, delay: Millis(0), max_attempts, window: Millis(0) }

@@ -21,8 +21,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use wharf_cluster::ids::TaskId;
-use wharf_cluster::model::{DesiredState, TaskState};
+use wharf_model::{DesiredState, TaskState, ids::TaskId};
 
 /// State of a task's container in the runtime. The runtime has a standalone container (see [`ProgramGoal`])
 /// only from a start of its program until the exit is handled.
@@ -186,7 +185,7 @@ pub fn next_steps(
 mod tests {
     use super::*;
     use proptest::prelude::*;
-    use wharf_cluster::keywords::Keyword;
+    use wharf_model::keywords::Keyword;
 
     const DESIRED: [Option<DesiredState>; 5] = [
         None,

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use wharf_cluster::model::Hindrances;
+use wharf_model::Hindrances;
 
 /// Kills repeat if they are less than this time apart. The lack of memory ends this long after the last one.
 const REPEAT_WINDOW: Duration = Duration::from_secs(3600);

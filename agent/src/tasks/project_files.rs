@@ -24,9 +24,8 @@ use prost::Message;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tonic::{Code, transport::Channel};
-use wharf_cluster::ids::TaskId;
-use wharf_cluster::model::ContainerSpec;
 use wharf_files::{Durability, if_exists, write_atomically};
+use wharf_model::{ContainerSpec, ids::TaskId};
 use wharf_proto::project::{digest_chunk, split_into_batches};
 use wharf_proto::v1::{
     ProjectEntry, ProjectListing, ProjectOwner, ReadTaskFilesRequest, ReadTaskFilesResponse,

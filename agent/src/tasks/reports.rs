@@ -17,8 +17,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
-use wharf_cluster::ids::TaskId;
-use wharf_cluster::model::TaskState;
+use wharf_model::{TaskState, ids::TaskId};
 use wharf_proto::v1::TaskReport;
 
 use crate::tasks::task::Status;

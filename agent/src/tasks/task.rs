@@ -7,14 +7,13 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::Result;
 use serde::{Deserialize, Serialize};
-use wharf_cluster::command::ImageVolumeReport;
-use wharf_cluster::ids::{TaskId, Timestamp};
-use wharf_cluster::model::Hindrances;
-use wharf_cluster::model::{
-    AllowedSources, CSI_DIR, CSI_SOCKET, ContainerPhase, ContainerSpec, DesiredState, Exit, Lifecycle,
-    NetworkMode, PublishedPort, Resources, RestartCondition, RestartPolicy, TaskState,
+use wharf_model::{
+    AllowedSources, CSI_DIR, CSI_SOCKET, ContainerPhase, ContainerSpec, DesiredState, Exit, Hindrances,
+    Lifecycle, NetworkMode, PublishedPort, Resources, RestartCondition, RestartPolicy, TaskState,
+    ids::{TaskId, Timestamp},
 };
 use wharf_proto::{Invalid, convert, v1};
+use wharf_replicated::command::ImageVolumeReport;
 
 use crate::tasks::data::DataFindings;
 use crate::tasks::lifecycle::ContainerRecord;
@@ -269,7 +268,7 @@ impl TryFrom<v1::AssignedTask> for TaskAssignment {
         // A volume has a size limit, or is a local volume with mount options (no driver), or belongs to a
         // plugin.
         for (name, v1::VolumeSpec { driver, options, .. }) in message.volumes {
-            if let Some(bytes) = wharf_cluster::model::find_size_limit(&driver, &options) {
+            if let Some(bytes) = wharf_model::find_size_limit(&driver, &options) {
                 volume_limits.insert(name, bytes);
             } else if driver.is_empty() {
                 volume_options.insert(name, options);
@@ -465,7 +464,7 @@ pub(crate) fn to_timestamp(time: SystemTime) -> Timestamp {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use wharf_cluster::model::PortBinding;
+    use wharf_model::PortBinding;
 
     #[test]
     fn the_status_of_an_earlier_version_is_readable() {

@@ -20,9 +20,8 @@ use std::time::Duration;
 use tokio::sync::{Notify, OwnedMutexGuard};
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
-use wharf_cluster::ids::TaskId;
-use wharf_cluster::model::mask_mount_options;
 use wharf_image::KeyedLocks;
+use wharf_model::{ids::TaskId, mask_mount_options};
 use wharf_proto::v1::csi_call::Action;
 use wharf_proto::v1::{CsiCall, CsiMount, CsiReply};
 

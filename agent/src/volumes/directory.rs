@@ -65,7 +65,7 @@ struct DeliveredEntry {
     /// Modification time of a file in seconds since 1970.
     modified: u64,
     /// Id that successive versions of the same project share
-    /// ([`wharf_cluster::model::DirectoryMount::lineage`]). Empty for uploaded files.
+    /// ([`wharf_model::DirectoryMount::lineage`]). Empty for uploaded files.
     lineage: String,
 }
 

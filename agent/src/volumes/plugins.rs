@@ -20,9 +20,8 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail};
 use parking_lot::Mutex;
 use tokio::sync::OwnedMutexGuard;
-use wharf_cluster::ids::TaskId;
-use wharf_cluster::local_name::SEPARATOR;
 use wharf_image::KeyedLocks;
+use wharf_model::{ids::TaskId, local_name::SEPARATOR};
 
 use crate::spec::volume_data_dir;
 use crate::tasks::task::PluginVolume;

@@ -11,9 +11,8 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
-use wharf_cluster::ids::Timestamp;
-use wharf_cluster::model::DataId;
 use wharf_files::if_exists;
+use wharf_model::{DataId, ids::Timestamp};
 use wharf_proto::convert::check_snapshot_name;
 use wharf_proto::v1::SavedCopy;
 

@@ -1,6 +1,6 @@
 //! Replicates volumes to a second node, which takes over if the first node is lost
 //! (docs/adr/0049-a-standby-gets-snapshots-of-btrfs.md). The leader's decisions are in
-//! [`wharf_cluster::standby`], and a node's in [`wharf_standby`]; this module does the I/O on a node.
+//! [`wharf_leader::standby`], and a node's in [`wharf_standby`]; this module does the I/O on a node.
 //!
 //! | term | meaning |
 //! |---|---|
@@ -63,7 +63,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
-use wharf_cluster::ids::{NodeId, TaskId};
+use wharf_model::ids::{NodeId, TaskId};
 
 use crate::images::NodeNeighbours;
 use crate::volumes::quota::QuotaError;

@@ -12,8 +12,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use parking_lot::Mutex;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
-use wharf_cluster::model::DELETED_VOLUME_TIME;
 use wharf_files::{if_exists, sync_parent};
+use wharf_model::DELETED_VOLUME_TIME;
 use wharf_proto::v1::HeldDeletedVolume;
 
 use super::removed::move_to_removed;

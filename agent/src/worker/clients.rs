@@ -2,7 +2,7 @@
 //! the program starts, they wait for it, and receive its output from the first byte.
 
 use tokio::sync::oneshot;
-use wharf_cluster::ids::TaskId;
+use wharf_model::ids::TaskId;
 use wharf_runtime::api::AttachOptions;
 use wharf_runtime::interactive::Streams;
 

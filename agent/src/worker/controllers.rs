@@ -15,8 +15,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use tokio::time::{Instant, sleep_until};
-use wharf_cluster::keywords::Keyword;
-use wharf_cluster::model::DesiredState;
+use wharf_model::{DesiredState, keywords::Keyword};
 use wharf_proto::v1::{AssignedTask, HeartbeatTaken};
 
 use super::runner::Runner;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use parking_lot::Mutex;
-use wharf_cluster::ids::{TaskId, Timestamp};
+use wharf_model::ids::{TaskId, Timestamp};
 
 use super::Worker;
 

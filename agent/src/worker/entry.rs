@@ -6,8 +6,8 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
-use wharf_cluster::model::{DesiredState, TaskState};
 use wharf_image::ImageRecord;
+use wharf_model::{DesiredState, TaskState};
 use wharf_runtime::api::Started;
 use wharf_runtime::interactive::Process;
 

@@ -3,8 +3,8 @@
 use std::net::Ipv4Addr;
 use std::path::Path;
 
-use wharf_cluster::model::{ContainerSpec, NetworkMode};
 use wharf_image::filesystem::fs_error::FsError;
+use wharf_model::{ContainerSpec, NetworkMode};
 
 use super::Worker;
 use crate::network::Attachment;

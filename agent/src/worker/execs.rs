@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use wharf_cluster::ids::TaskId;
+use wharf_model::ids::TaskId;
 use wharf_proto::v1::OwnedCommand;
 use wharf_runtime::interactive::Process;
 

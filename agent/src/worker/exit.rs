@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use wharf_cluster::model::Exit as TaskExit;
+use wharf_model::Exit as TaskExit;
 use wharf_runtime::api::{Exit, StopRequest};
 use wharf_units::signal_name;
 

@@ -5,8 +5,7 @@
 //! back during the restart. If a controller answers before the program runs again, the restart is given up,
 //! the end is reported, and the controllers decide.
 
-use wharf_cluster::ids::Timestamp;
-use wharf_cluster::model::{ContainerSpec, DesiredState, TaskState};
+use wharf_model::{ContainerSpec, DesiredState, TaskState, ids::Timestamp};
 
 use super::runner::Runner;
 use crate::tasks::next_step::{Observed, ObservedContainer};

@@ -36,8 +36,8 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, anyhow, bail};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use wharf_cluster::ids::TaskId;
 use wharf_files::{Durability, write_atomically};
+use wharf_model::ids::TaskId;
 use wharf_runtime::checkpoint::Checkpoints;
 
 use super::Worker;

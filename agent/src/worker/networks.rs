@@ -8,8 +8,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::timeout;
-use wharf_cluster::ids::TaskId;
-use wharf_cluster::model::{ContainerSpec, NETWORK_PROBLEM, NetworkMode};
+use wharf_model::{ContainerSpec, NETWORK_PROBLEM, NetworkMode, ids::TaskId};
 
 use super::etc_files::choose_hostname;
 use super::{Assignment, Worker};

@@ -6,8 +6,8 @@ use std::error::Error;
 
 use nix::errno::Errno;
 use serde::{Deserialize, Serialize};
-use wharf_cluster::model::TaskState;
 use wharf_image::filesystem::fs_error::FsError;
+use wharf_model::TaskState;
 use wharf_runtime::api::CreateError;
 
 use super::Worker;

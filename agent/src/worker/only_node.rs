@@ -4,7 +4,7 @@
 //! The plan is outdated if another node has joined while this one was off. The task may then run there too,
 //! as if this node had been cut off. So only tasks whose data no other machine can write are started.
 
-use wharf_cluster::model::{ContainerSpec, DesiredState};
+use wharf_model::{ContainerSpec, DesiredState};
 use wharf_proto::v1::AwaitedService;
 
 use super::Worker;

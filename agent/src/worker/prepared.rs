@@ -9,9 +9,11 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
-use wharf_cluster::ids::{Millis, Timestamp};
-use wharf_cluster::model::{HealthCheck, Hooks, PublishedPort};
 use wharf_files::{Durability, write_atomically};
+use wharf_model::{
+    HealthCheck, Hooks, PublishedPort,
+    ids::{Millis, Timestamp},
+};
 use wharf_runtime::api::{CreateRequest, LogOptions};
 use wharf_runtime::spec::ContainerSpec;
 

@@ -6,8 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use tokio::sync::watch;
-use wharf_cluster::ids::TaskId;
-use wharf_cluster::model::{TaskState, Terminal};
+use wharf_model::{TaskState, Terminal, ids::TaskId};
 use wharf_runtime::api::ContainerRuntime;
 
 use super::{PreparedContainer, Worker};

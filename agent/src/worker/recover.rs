@@ -9,9 +9,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
-use wharf_cluster::ids::TaskId;
-use wharf_cluster::model::{ContainerPhase, NetworkMode};
 use wharf_files::if_exists;
+use wharf_model::{ContainerPhase, NetworkMode, ids::TaskId};
 use wharf_runtime::api::{Started, Status as ContainerStatus};
 
 use super::ordering::slot::add_writer;

@@ -17,8 +17,8 @@ use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
-use wharf_cluster::ids::{TaskId, Timestamp};
 use wharf_files::{Durability, write_atomically};
+use wharf_model::ids::{TaskId, Timestamp};
 use wharf_proto::v1::RemovedLog;
 use wharf_runtime::logs::{Cursor, Start};
 

@@ -13,9 +13,8 @@ use std::time::Duration;
 
 use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot, watch};
-use wharf_cluster::command::ImageVolumeReport;
-use wharf_cluster::ids::TaskId;
-use wharf_cluster::model::{ContainerPhase, DesiredState, TaskState};
+use wharf_model::{ContainerPhase, DesiredState, TaskState, ids::TaskId};
+use wharf_replicated::command::ImageVolumeReport;
 use wharf_runtime::api::{Exit, RuntimeError, Started, Status as ContainerStatus, StopRequest, StopSignal};
 use wharf_units::text::escape_value;
 

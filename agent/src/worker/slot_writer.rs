@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-use wharf_cluster::model::{ContainerSpec, DataId, is_system_directory};
+use wharf_model::{ContainerSpec, DataId, is_system_directory};
 
 use crate::tasks::data::Storage;
 use crate::tasks::task::TaskAssignment;

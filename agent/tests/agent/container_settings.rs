@@ -3,7 +3,7 @@
 
 use crate::support::real_node::{Node, script_task};
 use crate::support::{in_own_network, wait_until};
-use wharf_cluster::model::TaskState;
+use wharf_model::TaskState;
 use wharf_proto::v1::{
     AssignedFile, ContainerSpec, DeviceNode, Devices, Dns, FileUse, HostEntry, Isolation, KernelSettings,
     Reservation, Resources, StringList, Terminal,

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use wharf_agent::network::Network;
 use wharf_agent::tasks::task::Status;
-use wharf_cluster::model::{ContainerHealth, ContainerPhase, TaskState};
+use wharf_model::{ContainerHealth, ContainerPhase, TaskState};
 use wharf_proto::v1::interaction::What;
 use wharf_proto::v1::server_frame::Frame;
 use wharf_proto::v1::{

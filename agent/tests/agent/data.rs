@@ -4,8 +4,7 @@
 use std::fs;
 use std::path::Path;
 
-use wharf_cluster::ids::TaskId;
-use wharf_cluster::model::{DataFinding, TaskState};
+use wharf_model::{DataFinding, TaskState, ids::TaskId};
 use wharf_proto::v1::{AssignedTask, BindMount, ContainerSpec, DataPlan, Mount, VolumeMount, mount};
 
 use crate::support::fakes::Node;

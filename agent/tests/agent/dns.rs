@@ -13,8 +13,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use wharf_agent::network::router::{Router, RouterOptions};
 use wharf_agent::network::{AttachOptions, Attachment, Network};
-use wharf_cluster::ids::TaskId;
-use wharf_cluster::model::{Port, Protocol};
+use wharf_model::{Port, Protocol, ids::TaskId};
 use wharf_proto::v1::NetworkNews;
 
 use crate::nodes::{networks, web};

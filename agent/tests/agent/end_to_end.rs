@@ -5,8 +5,8 @@ use crate::support::{in_own_network, wait_until};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 
 use wharf_agent::host::users::allow_traversal;
-use wharf_cluster::model::{PublishedPort, TaskState};
 use wharf_image::rootfs::mounts::UserNamespace;
+use wharf_model::{PublishedPort, TaskState};
 use wharf_proto::v1::interaction::What;
 use wharf_proto::v1::{Isolation, Kill, Mount, Port, StopContainer, TmpfsMount, VolumeMount, mount};
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use wharf_agent::network::router::{Router, RouterOptions};
 use wharf_agent::network::{AttachOptions, Network};
-use wharf_cluster::ids::TaskId;
+use wharf_model::ids::TaskId;
 use wharf_proto::v1::{NetworkNews, TaskEndpoint};
 
 use crate::nodes::{networks, web};

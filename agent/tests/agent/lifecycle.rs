@@ -1,7 +1,7 @@
 //! Tests of standalone containers with the real runtime, images and networks.
 
-use wharf_cluster::model::ContainerPhase;
 use wharf_image::formats::config::ConfigFile;
+use wharf_model::ContainerPhase;
 use wharf_proto::v1::interaction::What;
 use wharf_proto::v1::server_frame::Frame;
 use wharf_proto::v1::{
@@ -116,7 +116,7 @@ fn files_of_a_container_are_available_while_its_program_does_not_run() {
         copy.wait_for_result().await;
         start(&agent).await;
         wait_until_exited(&agent).await;
-        let id = wharf_engine::container_id(wharf_cluster::ids::TaskId(1));
+        let id = wharf_engine::container_id(wharf_model::ids::TaskId(1));
         assert_eq!(agent.output(1), ["care", &id[..12]]);
 
         let stat = |path: &str| What::StatPath(StatPath { path: path.as_bytes().to_vec().into() });

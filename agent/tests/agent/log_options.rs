@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 
 use wharf_agent::spec::{LogContext, SpecError, create_log_options};
 use wharf_agent::tasks::task::TaskAssignment;
-use wharf_cluster::ids::TaskId;
 use wharf_image::ImageConfig;
+use wharf_model::ids::TaskId;
 use wharf_proto::v1::LogConfig;
 use wharf_runtime::logs::{LogDriver, LogOptions};
 

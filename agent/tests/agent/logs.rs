@@ -10,7 +10,7 @@ use serde_json::Value;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use wharf_agent::worker::Worker;
-use wharf_cluster::model::TaskState;
+use wharf_model::TaskState;
 use wharf_proto::v1::stream_data::Data;
 use wharf_proto::v1::{AssignedTask, LogConfig, LogsRequest, TaskLogs};
 

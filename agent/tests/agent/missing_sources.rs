@@ -1,6 +1,6 @@
 //! Mounts whose sources are missing, with fakes of the runtime, the images and the network.
 
-use wharf_cluster::model::TaskState;
+use wharf_model::TaskState;
 use wharf_proto::v1::{AssignedTask, BindMount, ContainerSpec, DirectoryMount, Mount, mount};
 
 use crate::support::fakes::Node;

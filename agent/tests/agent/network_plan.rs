@@ -4,8 +4,10 @@ use std::os::fd::AsRawFd;
 
 use wharf_agent::network::router::{Router, RouterOptions, create_network_script};
 use wharf_agent::network::{AttachOptions, Network};
-use wharf_cluster::ids::{NodeId, TaskId};
-use wharf_cluster::model::Port;
+use wharf_model::{
+    Port,
+    ids::{NodeId, TaskId},
+};
 use wharf_proto::v1::{NetworkNews, TaskEndpoint};
 
 use crate::nodes::{endpoint, networks, web};

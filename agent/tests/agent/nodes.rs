@@ -23,7 +23,7 @@ use tokio::net::TcpSocket;
 use tokio::time::timeout;
 use wharf_agent::network::router::{Router, RouterOptions};
 use wharf_agent::network::{AttachOptions, Attachment, Network};
-use wharf_cluster::ids::{NodeId, TaskId};
+use wharf_model::ids::{NodeId, TaskId};
 use wharf_proto::v1::{
     IngressPort, NetworkNews, NetworkPeer, NodeNetwork, ServiceEndpoint, ServiceNetwork, TaskEndpoint,
 };

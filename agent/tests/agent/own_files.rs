@@ -1,8 +1,7 @@
 //! Restarts that take over the root filesystem of an earlier task, with fakes of the runtime, the images and
 //! the network.
 
-use wharf_cluster::ids::TaskId;
-use wharf_cluster::model::TaskState;
+use wharf_model::{TaskState, ids::TaskId};
 use wharf_proto::v1::{AssignedTask, ContainerSpec, RestartPolicy};
 
 use crate::support::fakes::Node;

@@ -7,7 +7,7 @@ use std::path::Path;
 use wharf_agent::network::cni::CniOptions;
 use wharf_agent::network::router::{Router, RouterOptions};
 use wharf_agent::network::{AttachOptions, Network, RequestedNetwork};
-use wharf_cluster::ids::TaskId;
+use wharf_model::ids::TaskId;
 use wharf_proto::v1::{NetworkNews, NodeNetwork};
 
 use crate::support::traffic::{client_address_seen_by, inside, serve_connections};

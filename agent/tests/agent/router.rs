@@ -8,8 +8,7 @@ use futures::StreamExt;
 use wharf_agent::network::address::Subnet;
 use wharf_agent::network::router::{Router, RouterOptions};
 use wharf_agent::network::{AttachOptions, Network};
-use wharf_cluster::ids::TaskId;
-use wharf_cluster::model::{AllowedSources, Port, PortRange, SourceRule};
+use wharf_model::{AllowedSources, Port, PortRange, SourceRule, ids::TaskId};
 
 use crate::support::real_node::list_names;
 use crate::support::traffic::{client_address_seen_by, inside, serve_connections};

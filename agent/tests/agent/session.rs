@@ -12,8 +12,8 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use wharf_agent::controllers::session::Session;
 use wharf_agent::controllers::streams::Streams;
-use wharf_cluster::model::TaskState;
 use wharf_identity::{Authority, CredentialsCell, Dialer, Role};
+use wharf_model::TaskState;
 use wharf_proto::v1::controller_message::Message;
 use wharf_proto::v1::open_stream::What;
 use wharf_proto::v1::server_frame::Frame;
@@ -94,7 +94,7 @@ async fn tasks_are_assigned_run_and_reported() {
     assert_eq!(agent.node.worker.generation(), session_generation(3, 1, 2));
     session.send_difference(Vec::new(), &["1"]).await;
     wait_until("the first task to be removed", || {
-        !agent.node.worker.states().contains_key(&wharf_cluster::ids::TaskId(1))
+        !agent.node.worker.states().contains_key(&wharf_model::ids::TaskId(1))
     })
     .await;
 }

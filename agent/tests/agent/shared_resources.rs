@@ -5,8 +5,7 @@ use std::fs;
 
 use crate::support::real_node::{Node, script_task, with_desired_state};
 use crate::support::{in_own_network, wait_until};
-use wharf_cluster::ids::TaskId;
-use wharf_cluster::model::TaskState;
+use wharf_model::{TaskState, ids::TaskId};
 use wharf_proto::v1::{Isolation, Mount, VolumeMount, mount};
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use wharf_cluster::model::TaskState;
+use wharf_model::TaskState;
 use wharf_proto::v1::{
     AssignedTask, AwaitedService, ContainerSpec, HealthCheck, HeartbeatTaken, RebootPlan, RestartPolicy,
     VolumeSpec,
@@ -119,12 +119,8 @@ async fn a_task_that_may_run_elsewhere_waits_after_a_reboot_and_a_restart_of_the
     // The tests cannot mount a file server, so the running task gets the volume afterwards.
     let options = [("type".to_owned(), "nfs".to_owned())].into();
     on_file_server.volumes.insert("media".into(), VolumeSpec { options, ..VolumeSpec::default() });
-    let mount = wharf_cluster::model::Mount {
-        kind: wharf_cluster::model::MountKind::Volume {
-            name: Some("media".into()),
-            nocopy: false,
-            subpath: None,
-        },
+    let mount = wharf_model::Mount {
+        kind: wharf_model::MountKind::Volume { name: Some("media".into()), nocopy: false, subpath: None },
         target: "/media".into(),
         read_only: false,
     };

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use futures::FutureExt;
-use wharf_cluster::model::TaskState;
+use wharf_model::TaskState;
 use wharf_proto::v1::{
     AssignedTask, BindMount, ContainerSpec, HealthCheck, Hook, Hooks, Mount, Port, RestartPolicy, StringList,
     VolumeMount, VolumeSpec, mount,

@@ -21,7 +21,7 @@ use probe::{Measurement, Probe};
 use replica::Member;
 use state::Size;
 use timer::Operation;
-use wharf_cluster::{
+use wharf_leader::{
     orchestrator::{Limits, Scope, reconcile},
     scheduler::schedule,
 };

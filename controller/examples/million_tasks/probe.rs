@@ -12,7 +12,8 @@ use std::{
 use tokio::task::JoinHandle;
 
 use crate::replica::{Member, propose};
-use wharf_cluster::{command::Command, ids::NodeId};
+use wharf_model::ids::NodeId;
+use wharf_replicated::command::Command;
 
 /// Repeated operation whose response times are measured.
 pub struct Probe {

@@ -11,15 +11,15 @@ use crate::{
     timer::{TimedReplica, Timer},
     transport::{QueueTransport, Replicas},
 };
-use wharf_cluster::{
-    command::{Command, Envelope},
-    state::{Outcome, Reply},
-};
 use wharf_codec::encode_command;
 use wharf_controller::{
     base::clock,
     raft::{self, LogStore, RaftConfig, RaftHandle, RaftStatus, RaftThread},
     replica::{PublishedState, Replica},
+};
+use wharf_replicated::{
+    command::{Command, Envelope},
+    state::{Outcome, Reply},
 };
 
 /// Running replica.
@@ -57,7 +57,7 @@ impl Member {
         let started_at = Instant::now();
         let store = Arc::new(LogStore::open(path)?);
         let opened = started_at.elapsed();
-        let (replica, published) = Replica::new(wharf_cluster::level::Level::NEWEST);
+        let (replica, published) = Replica::new(wharf_model::level::Level::NEWEST);
         let timer = Arc::new(Timer::default());
         let machine = TimedReplica { replica, timer: timer.clone() };
         let transport = QueueTransport::new(id, replicas.clone());

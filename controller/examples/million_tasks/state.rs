@@ -3,14 +3,12 @@
 use futures::{StreamExt, TryStreamExt, stream};
 
 use crate::{Failure, replica::Member};
-use wharf_cluster::{
-    command::{Command, NewTask, TaskReport},
+use wharf_model::{
+    DesiredState, Mode, NodeDescription, NodeState, Platform, ServiceSpec, Slot, StackSpec, TaskState,
     ids::{NodeId, ServiceId, TaskId, Timestamp},
     level::Level,
-    model::{
-        DesiredState, Mode, NodeDescription, NodeState, Platform, ServiceSpec, Slot, StackSpec, TaskState,
-    },
 };
+use wharf_replicated::command::{Command, NewTask, TaskReport};
 
 /// Size of the state.
 #[derive(Clone, Copy)]
@@ -77,7 +75,7 @@ pub async fn create(member: &Member, size: Size) -> Result<(), Failure> {
             container: None,
             node_trouble: false,
             unhealthy: false,
-            hindrances: wharf_cluster::model::Hindrances::default(),
+            hindrances: wharf_model::Hindrances::default(),
             data: std::collections::BTreeMap::new(),
             never_started: false,
             exposed_port: None,

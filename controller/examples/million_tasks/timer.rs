@@ -12,11 +12,11 @@ use std::{
 
 use parking_lot::Mutex;
 
-use wharf_cluster::state::Outcome;
 use wharf_controller::{
     raft::{ApplyError, ConfState, MemberChange, SnapshotDecoder, SnapshotEncoder, StateMachine},
     replica::Replica,
 };
+use wharf_replicated::state::Outcome;
 
 /// Operation that is measured.
 #[derive(Clone, Copy, PartialEq, Eq)]

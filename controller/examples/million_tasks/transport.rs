@@ -6,8 +6,8 @@ use bytes::Bytes;
 use parking_lot::RwLock;
 use tokio::sync::mpsc;
 
-use wharf_cluster::state::Outcome;
 use wharf_controller::raft::{OutgoingSnapshot, RaftHandle, Transport, Unreachable};
+use wharf_replicated::state::Outcome;
 
 /// Capacity of the queue to a peer, in messages.
 const QUEUE_CAPACITY: usize = 1024;

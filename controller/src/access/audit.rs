@@ -28,12 +28,9 @@ use crate::{
     access::gate::{Actor, Caller},
     core::Core,
 };
-use wharf_cluster::{
-    command::Command,
-    model::{AuditEntry, AuditResult, MAX_DETAIL_BYTES},
-    state::State,
-};
 use wharf_identity::{Identity, Role};
+use wharf_model::{AuditEntry, AuditResult, MAX_DETAIL_BYTES};
+use wharf_replicated::{command::Command, state::State};
 
 /// Size at which the user's name in an entry is truncated. The entry of a refused request has this limit for
 /// its stack, object and detail, too.

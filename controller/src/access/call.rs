@@ -25,12 +25,11 @@ use crate::{
         propose::{Committed, WriteError},
     },
 };
-use wharf_cluster::{
+use wharf_model::{AuditEntry, Delegate, NetworkSpec, Principal, ServiceName, ServiceSpec, ids::RequestId};
+use wharf_replicated::{
     access::{Refusal, Rights, SocketUpdate},
     command::Command,
     handlers::derive_events,
-    ids::RequestId,
-    model::{AuditEntry, Delegate, NetworkSpec, Principal, ServiceName, ServiceSpec},
     state::State,
 };
 use wharf_traces::SpanContext;

@@ -4,9 +4,9 @@
 //! *owner*, and the leader checks whether that owner still has access.
 
 use crate::access::gate::{Actor, Caller};
-use wharf_cluster::{
+use wharf_model::{HolderRole, Task};
+use wharf_replicated::{
     access::{Action, Rights, find_service_owner},
-    model::{HolderRole, Task},
     state::State,
 };
 

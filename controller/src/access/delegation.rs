@@ -11,7 +11,8 @@ use tower::ServiceExt;
 
 use crate::{access::gate::Gate, core::Core};
 use wharf_client::{Client, Transport};
-use wharf_cluster::{command::Command, model::Delegate};
+use wharf_model::Delegate;
+use wharf_replicated::command::Command;
 
 /// Function that wraps a command in another command.
 type Enclosure = Box<dyn Fn(Command) -> Command + Send + Sync>;

@@ -43,8 +43,8 @@ use crate::{
     core::Core,
 };
 use revocation::{CheckedBody, Direction};
-use wharf_cluster::access::Action;
 use wharf_identity::{AttemptPermit, Peer, Role, Throttle};
+use wharf_replicated::access::Action;
 
 /// Longest part of a refused call's path in the log, in characters.
 const MAX_LOGGED_PATH: usize = 80;

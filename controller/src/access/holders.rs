@@ -17,12 +17,9 @@ use crate::{
     base::clock,
     core::Core,
 };
-use wharf_cluster::{
-    command::Command,
-    model::{Account, AccountKind, HolderRole},
-    state::State,
-};
 use wharf_identity::{Identity, Role, SubjectName};
+use wharf_model::{Account, AccountKind, HolderRole};
+use wharf_replicated::{command::Command, state::State};
 
 /// Time after which another use of a certificate from the same address is recorded.
 const USE_INTERVAL: Duration = Duration::from_secs(3600);

@@ -10,7 +10,7 @@ use std::{
 use reqwest::{Method, RequestBuilder, Url};
 use tonic::Status;
 
-use wharf_cluster::{
+use wharf_replicated::{
     access::{Reach, Refusal, Rights, check_connection, suggest_connection_permit},
     state::State,
 };

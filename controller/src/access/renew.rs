@@ -27,15 +27,12 @@ use crate::{
         credentials::issue_admin_credentials,
     },
 };
-use wharf_cluster::{
-    event::Event,
-    model::{AuditEntry, HolderRole},
-    state::State,
-};
 use wharf_identity::{
     CaHash, ClientContext, Credentials, CredentialsCell, Dialer, KeyAndRequest, Leaf, SubjectName,
     spawn_renewal,
 };
+use wharf_model::{AuditEntry, HolderRole};
+use wharf_replicated::{event::Event, state::State};
 
 /// Interval at which the controller checks whether the admin's context has to be renewed.
 const CONTEXT_CHECK_INTERVAL: Duration = Duration::from_secs(24 * 3600);

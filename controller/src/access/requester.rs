@@ -7,17 +7,18 @@ use tonic::Status;
 
 use super::refuse;
 use crate::core::{propose::WriteError, vault::Vault};
-use wharf_cluster::{
+use wharf_leader::{
+    data_effects::check_started_databases,
+    preview::{check_firewalls, check_taken_ports},
+    routing::needs_ingress,
+};
+use wharf_model::{NetworkSpec, ServiceName, ServiceSpec, ids::Timestamp};
+use wharf_replicated::{
     access::{
         Rights, SocketUpdate, assign_socket_account, check_authorship, hide_foreign_names, record_author,
     },
     command::Command,
-    data_effects::check_started_databases,
     handlers::{check_command, check_quotas},
-    ids::Timestamp,
-    model::{NetworkSpec, ServiceName, ServiceSpec},
-    preview::{check_firewalls, check_taken_ports},
-    routing::needs_ingress,
     state::State,
 };
 

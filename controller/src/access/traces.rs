@@ -12,7 +12,7 @@ use tonic::Status;
 
 use crate::core::Core;
 use deployment::{Deployment, Scope};
-use wharf_cluster::{command::Command, state::State};
+use wharf_replicated::{command::Command, state::State};
 use wharf_traces::{Exporter, Span, SpanContext, SpanKind};
 
 /// Shortest interval between two polls of the tasks. Steps within it are merged.

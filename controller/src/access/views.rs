@@ -34,12 +34,12 @@ pub(crate) use volume::{convert_backups, convert_volume};
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::core::Core;
-use wharf_cluster::{
+use wharf_proto::v1::{self, Kind, Object};
+use wharf_replicated::{
     access::{Action, Rights},
     event::Event,
     state::State,
 };
-use wharf_proto::v1::{self, Kind, Object};
 
 /// Returns the view of a kind.
 pub(crate) fn find_view(kind: Kind) -> Option<KindView> {

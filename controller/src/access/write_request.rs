@@ -8,12 +8,12 @@ use crate::core::{
     Core,
     propose::{Committed, WriteError, parse_request_id},
 };
-use wharf_cluster::{
+use wharf_model::ids::NodeId;
+use wharf_proto::{missing_error, v1::WriteResponse};
+use wharf_replicated::{
     command::Command,
-    ids::NodeId,
     state::{Rejection, Reply, State},
 };
-use wharf_proto::{missing_error, v1::WriteResponse};
 
 /// Proposes the command of the request with the id `request_id`, and waits until it is applied.
 pub(crate) async fn write(call: &Call, request_id: &[u8], command: Command) -> Result<WriteResponse, Status> {

@@ -19,8 +19,8 @@ use crate::{
     core::Core,
     leader::dispatcher::{Dispatcher, Sessions},
 };
-use wharf_cluster::ids::{ControllerId, NodeId};
 use wharf_identity::TcpMonitor;
+use wharf_model::ids::{ControllerId, NodeId};
 use wharf_proto::v1::{
     AgentMessage, ControllerMessage, NextLeaderRequest, OwnedCommands, Redirect, StreamData,
     agent_api_server::AgentApi, agent_message, controller_message, stream_data,

@@ -19,18 +19,14 @@ use crate::{
         authority::{SHARED_ADMIN_ID, generate_token_secrets, load_authority},
     },
 };
-use wharf_cluster::{
-    command::Command,
-    keywords::Keyword,
-    model::{HolderRole, NewAuthority},
-    state::KnownIdentity,
-};
 use wharf_identity::{Authority, Identity, Role};
+use wharf_model::{HolderRole, NewAuthority, keywords::Keyword};
 use wharf_proto::v1::{
     CertificateIdentity, Certificates, ConfirmAuthorityRequest, FinishRotationRequest,
     ListCertificatesRequest, RevokeCertificateRequest, StartRotationRequest, WriteResponse,
     certificate_api_server::CertificateApi,
 };
+use wharf_replicated::{command::Command, state::KnownIdentity};
 
 type WriteResult = Result<Response<WriteResponse>, Status>;
 

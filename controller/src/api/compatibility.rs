@@ -4,7 +4,7 @@
 
 use tonic::Status;
 
-use wharf_cluster::level::Level;
+use wharf_model::level::Level;
 use wharf_proto::v1::{GetRequest, Kind, NodeDescription};
 
 /// Checks a controller that joins or opens a stream, and supports `level`.

@@ -19,8 +19,8 @@ use crate::{
     base::shared_limit::{ShareSizes, SharedLimit},
     core::Core,
 };
-use wharf_cluster::{access::Action, ids::ControllerId, state::State};
 use wharf_identity::{Role, SubjectName, fetch_certificate};
+use wharf_model::ids::ControllerId;
 use wharf_proto::{
     REGISTRY_HEADER,
     v1::{
@@ -29,6 +29,7 @@ use wharf_proto::{
         gateway_api_server::{GatewayApi, GatewayApiServer},
     },
 };
+use wharf_replicated::{access::Action, state::State};
 use wharf_units::CommandLine;
 
 /// Shares of the connections to registries. They must not use up the controller's file descriptors.

@@ -27,14 +27,12 @@ use crate::{
     },
     features::login::{self, ProviderKeys},
 };
-use wharf_cluster::{
-    command::Command,
+use wharf_identity::{Identity, Leaf, Role, SubjectName, VaultKey as Key, check_token};
+use wharf_model::{
+    AuditEntry, HolderRole, JoinRole, NodeDescription,
     ids::{ControllerId, NodeId, RequestId},
     level::Level,
-    model::{AuditEntry, HolderRole, JoinRole, NodeDescription},
-    state::{Rejection, Reply, State},
 };
-use wharf_identity::{Identity, Leaf, Role, SubjectName, VaultKey as Key, check_token};
 use wharf_proto::{
     convert::parse_join_role,
     v1::{
@@ -42,6 +40,10 @@ use wharf_proto::{
         ListProvidersResponse, RenewRequest, RenewResponse, VaultKey,
         identity_api_server::{IdentityApi, IdentityApiServer},
     },
+};
+use wharf_replicated::{
+    command::Command,
+    state::{Rejection, Reply, State},
 };
 
 /// Longest host name or address in a join request, in bytes. DNS names are not longer.

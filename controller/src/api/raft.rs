@@ -12,7 +12,7 @@ use crate::{
     peers::transport::{MAX_GRPC_MESSAGE_BYTES, Peers},
     raft::PeerError,
 };
-use wharf_cluster::ids::ControllerId;
+use wharf_model::ids::ControllerId;
 use wharf_proto::v1::{
     Greeting, RaftEnd, RaftMessages, SnapshotChunk,
     raft_api_server::{RaftApi, RaftApiServer},

@@ -15,17 +15,16 @@ use crate::{
     features::{login::find_token_account, registry_replicas::handle_report},
     leader::{decide::dispatcher::create_registry_settings, dispatcher::Dispatcher},
 };
-use wharf_cluster::{
-    access::{Action, ImageRead, ImageWrite, Refusal, Rights, check_image_read, check_image_write},
-    ids::Timestamp,
-    model::{HolderRole, ReplicaReport},
-    sources::list_expired_previews,
-    state::State,
-};
+use wharf_leader::sources::list_expired_previews;
+use wharf_model::{HolderRole, ReplicaReport, ids::Timestamp};
 use wharf_proto::v1::{
     CheckUserRequest, ExpiredPreview, GetImagesInUseRequest, GetMembersRequest, GetRegistriesRequest,
     ImagesInUse, MemberNode, Members, Registries, RegistryRights, ReportReplicaRequest,
     ReportReplicaResponse, check_user_request::User, registry_api_server::RegistryApi,
+};
+use wharf_replicated::{
+    access::{Action, ImageRead, ImageWrite, Refusal, Rights, check_image_read, check_image_write},
+    state::State,
 };
 
 /// Handles requests of registries.

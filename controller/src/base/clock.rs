@@ -3,7 +3,7 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use wharf_cluster::ids::Timestamp;
+use wharf_model::ids::Timestamp;
 
 /// Returns the current time.
 #[must_use]

@@ -2,8 +2,8 @@
 
 use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
-use wharf_cluster::level::Level;
 use wharf_identity::{CERTIFICATE_LIFETIME, JoinToken};
+use wharf_model::level::Level;
 
 /// Settings with which a controller starts.
 #[derive(Clone, Debug)]

@@ -1,9 +1,11 @@
 //! Commands with which unit tests fill a state.
 
-use wharf_cluster::{
-    command::{Command, Envelope, NewTask},
+use wharf_model::{
+    DesiredState, ServiceSpec, Slot, StackSpec,
     ids::{ServiceId, Timestamp},
-    model::{DesiredState, ServiceSpec, Slot, StackSpec},
+};
+use wharf_replicated::{
+    command::{Command, Envelope, NewTask},
     state::{Reply, State},
 };
 

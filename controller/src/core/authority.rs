@@ -9,15 +9,12 @@ use ring::digest::{Context, SHA256};
 use tonic::Status;
 
 use crate::base::{clock, settings::Timings};
-use wharf_cluster::{
-    ids::RequestId,
-    model::{ClusterInfo, JoinRole, Token},
-    state::State,
-};
 use wharf_identity::{
     Authority, AuthorityError, Identity, IssuedToken, JoinToken, KeyError, Leaf, Role, SubjectName,
     TokenSecret, hash_request_key,
 };
+use wharf_model::{ClusterInfo, JoinRole, Token, ids::RequestId};
+use wharf_replicated::state::State;
 
 /// Id of all admins whose contexts were written by versions below feature level 5.
 pub(crate) const SHARED_ADMIN_ID: &str = "admin";

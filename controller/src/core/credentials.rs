@@ -7,11 +7,11 @@ use parking_lot::Mutex;
 
 use super::authority::ADMIN_LIFETIME;
 use crate::base::settings::Settings;
-use wharf_cluster::ids::ControllerId;
 use wharf_identity::{
     Authority, Credentials, CredentialsCell, Identity, IdentityDirectory, KeyAndRequest, Role, SubjectName,
     TokenSecret,
 };
+use wharf_model::ids::ControllerId;
 
 /// Certificate of this controller, and the place where it is stored.
 pub(crate) struct OwnCertificate {

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use wharf_cluster::ids::Timestamp;
+use wharf_model::ids::Timestamp;
 
 use crate::base::clock::millis;
 

@@ -17,15 +17,17 @@ use crate::{
     raft::ProposeError,
     replica::{PublishedState, Raft},
 };
-use wharf_cluster::{
-    command::{Command, Envelope},
+use wharf_codec::encode_command;
+use wharf_model::{
+    AuditEntry,
     ids::{RequestId, Timestamp},
     level::Level,
-    model::AuditEntry,
+};
+use wharf_proto::{attach_advice, v1::Cause};
+use wharf_replicated::{
+    command::{Command, Envelope},
     state::{Rejection, Reply},
 };
-use wharf_codec::encode_command;
-use wharf_proto::{attach_advice, v1::Cause};
 
 /// Delay before a leader loop (such as the scheduler) proposes again while the replica is overloaded or the
 /// disk is nearly full.

@@ -20,11 +20,9 @@ use ring::digest::{SHA256, digest};
 use tonic::Status;
 
 use crate::base::data_dir::DataDir;
-use wharf_cluster::{
-    model::{Blob, FileKind, StackSpec},
-    state::State,
-};
 use wharf_identity::{VaultError, VaultKey};
+use wharf_model::{Blob, FileKind, StackSpec};
+use wharf_replicated::state::State;
 use wharf_units::text::quote_word;
 
 /// This controller's copy of the key that encrypts secrets.

@@ -21,7 +21,7 @@ use crate::{
     leader::{Feature, dispatcher::require_sessions},
 };
 use relay::Relay;
-use wharf_cluster::ids::NodeId;
+use wharf_model::ids::NodeId;
 use wharf_proto::{
     missing_error,
     v1::{

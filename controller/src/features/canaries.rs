@@ -1,7 +1,7 @@
 //! Loop of the leader that decides whether canary deployments are promoted or rolled back.
 //!
 //! Each second, it asks the proxies on all nodes for their request counters of the new and the old version,
-//! adds them up, and proposes the verdict of [`wharf_cluster::canary`]. The verdict is *open* while there is
+//! adds them up, and proposes the verdict of [`wharf_leader::canary`]. The verdict is *open* while there is
 //! no decision yet; its message then shows the progress. The proxies keep the counters, so a new leader
 //! continues with the same numbers.
 
@@ -14,14 +14,13 @@ use crate::{
         dispatcher::Sessions,
     },
 };
-use wharf_cluster::{
-    canary::{Measurements, judge},
-    command::Command,
+use wharf_leader::canary::{Measurements, judge};
+use wharf_model::{
+    CanaryVerdict, Service,
     ids::{NodeId, ServiceId, Timestamp},
-    model::{CanaryVerdict, Service},
-    state::State,
 };
 use wharf_proto::v1::{GetMetricsRequest, open_stream::What, stream_data::Data};
+use wharf_replicated::{command::Command, state::State};
 use wharf_routes::control::Counters;
 
 const INTERVAL: Duration = Duration::from_secs(1);

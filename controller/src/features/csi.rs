@@ -1,4 +1,4 @@
-//! Work for the volumes of CSI drivers. [`wharf_cluster::csi`] makes the decisions.
+//! Work for the volumes of CSI drivers. [`wharf_replicated::csi`] makes the decisions.
 //!
 //! * `steps`: loop of the leader that takes the next step of each volume; `agent_call`: has an agent call a
 //!   plugin

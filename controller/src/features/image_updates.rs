@@ -2,7 +2,7 @@
 //! have an update policy.
 //!
 //! For each service whose check is due, a `Job` asks the registry, records the result, and, if an update is
-//! due, backs up the volumes that need it, and plans and proposes it. [`wharf_cluster::image_updates`] makes
+//! due, backs up the volumes that need it, and plans and proposes it. [`wharf_leader::image_updates`] makes
 //! the decisions. All results are replicated, so the next leader continues where this one has stopped.
 //!
 //! * `check`: asks a registry for new images
@@ -33,18 +33,20 @@ use crate::{
     leader::{Feature, Loops, dispatcher::Sessions, spawn_outward},
 };
 use check::{AnswerCache, Check};
-use wharf_cluster::{
-    access::Rights,
-    command::Command,
+use wharf_leader::{
     data_effects::{DeclaredVolumes, apply_command, list_data_effects, list_images_to_read},
     image_updates::{
         create_update, find_data_obstacle, find_due_image, is_check_due, list_volumes_to_back_up,
     },
-    model::{ImageCheckResult, Service},
+};
+use wharf_model::{ImageCheckResult, Service};
+use wharf_proto::remarks::list_remarks;
+use wharf_replicated::{
+    access::Rights,
+    command::Command,
     state::{Rejection, State},
     update_policy::find_policy,
 };
-use wharf_proto::remarks::list_remarks;
 use wharf_units::text::clean_output_line;
 
 const INTERVAL: Duration = Duration::from_secs(1);

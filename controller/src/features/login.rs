@@ -37,16 +37,12 @@ use crate::{
     core::{Core, authority::load_authority},
     leader::{Feature, Loops, dispatcher::Sessions},
 };
-use wharf_cluster::{
-    access::Rights,
-    ids::Timestamp,
-    model::{Account, AccountKind, HolderRole},
-    state::State,
-};
 use wharf_identity::{Identity, Role, hash_request_key};
+use wharf_model::{Account, AccountKind, HolderRole, ids::Timestamp};
 use wharf_proto::v1::{
     AuthenticateRequest, AuthenticateResponse, RenewResponse, authenticate_request::Proof,
 };
+use wharf_replicated::{access::Rights, state::State};
 
 /// Lifetime of the certificates for a token. It covers a long job that uses `docker`, which cannot get a new
 /// one.

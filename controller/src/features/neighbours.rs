@@ -34,11 +34,7 @@ use crate::{
         dispatcher::{Dispatcher, Sessions},
     },
 };
-use wharf_cluster::{
-    access::{find_pinned_digest, may_get_image},
-    ids::NodeId,
-    state::State,
-};
+use wharf_model::ids::NodeId;
 use wharf_proto::v1::{
     BlobChunk, BlobRequest, FindNeighbour, FindPinnedDigestRequest, FindPinnedDigestResponse, FoundNeighbour,
     ImageBlob, PullNews, RelayBlobRequest, SyncStandbysRequest, SyncStandbysResponse,
@@ -47,6 +43,10 @@ use wharf_proto::v1::{
     open_stream,
     pull_news::News,
     stream_data::Data,
+};
+use wharf_replicated::{
+    access::{find_pinned_digest, may_get_image},
+    state::State,
 };
 
 /// Largest number of blobs that pass the leader at once.

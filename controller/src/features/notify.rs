@@ -23,12 +23,9 @@ use crate::{
     features::problems::PublishedProblems,
     leader::{Feature, Loops, dispatcher::Sessions, spawn_outward},
 };
-use wharf_cluster::{
-    access::Rights,
-    command::Command,
-    model::{NotifyChange, TargetSpec},
-};
+use wharf_model::{NotifyChange, TargetSpec};
 use wharf_notify::{DeliveryState, Reporter, Situation};
+use wharf_replicated::{access::Rights, command::Command};
 
 /// Interval of the decisions.
 const INTERVAL: Duration = Duration::from_millis(500);

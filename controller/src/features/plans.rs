@@ -56,22 +56,22 @@ use crate::{
     leader::offload::run_preview,
 };
 use requests::{RequestedStack, SpecRequest, list_inactive_services};
-use wharf_cluster::{
-    access::{Action, check_build_permits, check_source_images},
-    data_effects::add_node_effects,
-    diff::Disclosure,
-    intent::choose_kept_images,
-    model::StackSpec,
-    preview::preview_command,
+use wharf_leader::{
+    data_effects::add_node_effects, intent::choose_kept_images, preview::preview_command,
     scaling::keep_scaled_numbers,
-    state::{Rejection, RejectionKind, State},
 };
+use wharf_model::StackSpec;
 use wharf_proto::{
     remarks::NoteKind,
     restart_policies::keep_restart_policies,
     v1::{
         Cause, PlanIntent, PlanStackRequest, PlanStackResponse, PlannedNote, PlannedOmission, SpecAmendments,
     },
+};
+use wharf_replicated::{
+    access::{Action, check_build_permits, check_source_images},
+    diff::Disclosure,
+    state::{Rejection, RejectionKind, State},
 };
 
 /// Returns the plan for the whole `spec` of a stack, or for `changes` of some services. If the request has

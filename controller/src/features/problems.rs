@@ -42,7 +42,7 @@ use crate::{
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot, watch};
 use tonic::service::Routes;
-use wharf_cluster::model::RemovedNode;
+use wharf_model::RemovedNode;
 
 pub(super) struct Hooks;
 

@@ -45,7 +45,7 @@ use crate::{
     core::Core,
     leader::Feature,
 };
-use wharf_cluster::{access::Action, command::Command, ids::NodeId, state::State};
+use wharf_model::ids::NodeId;
 use wharf_proto::{
     convert::check_name,
     project::{CHUNK_BYTES, MAX_BATCH_BYTES, MAX_BATCH_CHUNKS},
@@ -56,6 +56,7 @@ use wharf_proto::{
         project_api_server::{ProjectApi, ProjectApiServer},
     },
 };
+use wharf_replicated::{access::Action, command::Command, state::State};
 
 pub(super) struct Hooks;
 

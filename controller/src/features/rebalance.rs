@@ -16,7 +16,7 @@ use crate::{
     features::history::Reported,
     leader::{Feature, LoopResult, Loops, dispatcher::Sessions, offload},
 };
-use wharf_cluster::rebalance::Rebalancer;
+use wharf_leader::rebalance::Rebalancer;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after a decision is this many times as long as the decision, which looks at every task.

@@ -16,22 +16,18 @@ use crate::{
         dispatcher::Sessions,
     },
 };
-use wharf_cluster::{
-    ids::NodeId,
-    model::{DOCKER_HUB, NodeState, PROBED_REPOSITORY, Service, image_registry},
-    named_versions::find_named_version,
-    state::State,
-    trust::choose_trusted_nodes,
-    versions::VersionRange,
-};
 use wharf_image::{
     Credentials, ImageName, RegistryOptions, RegistrySettings,
     registry::{ClientIdentity, RegistryClient, RegistryError, RevokedServers},
+};
+use wharf_model::{
+    DOCKER_HUB, NodeState, PROBED_REPOSITORY, Service, ids::NodeId, image_registry, versions::VersionRange,
 };
 use wharf_proto::v1::{
     ImageTags, ImageVariant, ImageVariants, NodeImagesReply, NodeImagesRequest, ProbeImage,
     node_images_reply::Reply, node_images_request::What, open_stream, stream_data::Data,
 };
+use wharf_replicated::{named_versions::find_named_version, state::State, trust::choose_trusted_nodes};
 
 /// Longest time for the leader's own attempt while a client waits. Some clients wait only 5 seconds, and a
 /// node's attempt must fit into that time too.

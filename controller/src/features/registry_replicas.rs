@@ -1,7 +1,7 @@
 //! Failover of the cluster's own image registry, which can have a primary and standby replicas.
 //!
 //! Each replica reports its state to the leader periodically, and gets the current roles in response.
-//! `wharf_cluster::registry_roles` decides from the reports when the roles change, and this module commits
+//! `wharf_leader::registry_roles` decides from the reports when the roles change, and this module commits
 //! that.
 
 use std::{collections::BTreeMap, sync::Arc, time::Instant};
@@ -13,13 +13,9 @@ use crate::{
     core::{Core, Extension},
     leader::dispatcher::{Dispatcher, Sessions},
 };
-use wharf_cluster::{
-    access::is_own_registry,
-    command::Command,
-    model::{RegistryRoles, ReplicaReport},
-    registry_roles::{Decision, RegistryFacts, ReplicaReports},
-    state::State,
-};
+use wharf_leader::registry_roles::{Decision, RegistryFacts, ReplicaReports};
+use wharf_model::{RegistryRoles, ReplicaReport};
+use wharf_replicated::{access::is_own_registry, command::Command, state::State};
 
 /// Reports of one term, by registry.
 pub(crate) struct RegistryReports {

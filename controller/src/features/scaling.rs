@@ -3,7 +3,7 @@
 //!
 //! Each round publishes a `LoadQuery`, which tells the agents whose tasks to measure and whose requests to
 //! count. The agents send `LoadReport`s in their sessions. The loop adds them up, and
-//! `wharf_cluster::scaling` decides.
+//! `wharf_leader::scaling` decides.
 
 mod leases;
 
@@ -26,13 +26,13 @@ use crate::{
         dispatcher::Sessions,
     },
 };
-use wharf_cluster::{
-    ids::{NodeId, ServiceId, TaskId},
+use wharf_leader::{
     routing::Routing,
     scaling::{Loads, Scaler, TaskLoad, Traffic, list_scaled_services},
-    state::State,
 };
+use wharf_model::ids::{NodeId, ServiceId, TaskId};
 use wharf_proto::v1::{LoadQuery, LoadReport, agent_message::Message};
+use wharf_replicated::state::State;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Pause after a round with commands. It is short, because a service that has woken may depend on another

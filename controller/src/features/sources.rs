@@ -1,5 +1,5 @@
 //! GitOps: a *source* is a Git repository from which the leader deploys a stack, and optionally a *preview*
-//! stack for each branch. `wharf_cluster::sources` makes the decisions, and all progress is in the replicated
+//! stack for each branch. `wharf_leader::sources` makes the decisions, and all progress is in the replicated
 //! state.
 //!
 //! The loop in this file runs one polling task for each source, and one *preparation* task for each new
@@ -46,13 +46,12 @@ use crate::{
     raft::ProposeError,
 };
 use wharf_client::{ErrorKind, is_transient};
-use wharf_cluster::{
+use wharf_leader::sources::judge_trial;
+use wharf_model::{AuditEntry, DeploymentState, Source, SourceStack, ids::Timestamp};
+use wharf_replicated::{
     access::{Action, Rights},
     command::{Command, DeploymentStep, SourceChange},
     event::Event,
-    ids::Timestamp,
-    model::{AuditEntry, DeploymentState, Source, SourceStack},
-    sources::judge_trial,
     state::State,
 };
 

@@ -32,25 +32,21 @@ use crate::{
         dispatcher::{Sessions, require_sessions},
     },
 };
-use wharf_cluster::{
-    command::Command,
-    handlers::derive_events,
+use wharf_leader::standby::{
+    Planner, Unit, is_home, judge_leftover, list_safe_ancestors, may_be_last_copy, must_release_writer,
+    stays_plain,
+};
+use wharf_model::{
+    NodeState, StandbyChange, StandbyPhase,
+    fencing::{FENCE_TIME, Leftover, grants_lease},
     ids::{NodeId, Timestamp},
-    model::{
-        NodeState, StandbyChange, StandbyPhase,
-        fencing::{FENCE_TIME, Leftover, grants_lease},
-    },
-    standby::{
-        Planner, Unit, is_home, judge_leftover, list_safe_ancestors, may_be_last_copy, must_release_writer,
-        stays_plain,
-    },
-    state::State,
 };
 use wharf_proto::attach_advice;
 use wharf_proto::v1::{
     self, BlobChunk, NodeImagesRequest, OpenStandby, PullNodeImage, StreamData, SyncStandbysRequest,
     SyncStandbysResponse, node_images_request, open_stream::What, stream_data::Data,
 };
+use wharf_replicated::{command::Command, handlers::derive_events, state::State};
 use wharf_units::CommandLine;
 
 const INTERVAL: Duration = Duration::from_millis(250);

@@ -89,8 +89,8 @@ use crate::{
 };
 use restore::Origin;
 use running::RunningJob;
-use wharf_cluster::backup::{DueBackup, DueCheck};
 use wharf_proto::v1::{VolumeJobRequest, volume_job_request::What};
+use wharf_replicated::backup::{DueBackup, DueCheck};
 
 /// Largest number of volumes of a job. Each volume needs a stream to its agent, and an agent accepts only a
 /// limited number of streams.

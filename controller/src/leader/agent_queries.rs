@@ -6,8 +6,9 @@ use futures::{StreamExt, stream};
 use tokio::time::{Instant, timeout_at};
 
 use crate::leader::dispatcher::Sessions;
-use wharf_cluster::{ids::NodeId, state::State};
+use wharf_model::ids::NodeId;
 use wharf_proto::v1::{open_stream::What, stream_data::Data};
+use wharf_replicated::state::State;
 
 /// Longest wait for all agents.
 const TIMEOUT: Duration = Duration::from_secs(8);

@@ -8,7 +8,7 @@ use tonic::service::Routes;
 
 use super::{LoopResult, Loops, decide::dispatcher::SessionKey, dispatcher::Sessions};
 use crate::core::Core;
-use wharf_cluster::model::RemovedNode;
+use wharf_model::RemovedNode;
 use wharf_proto::v1::agent_message::Message;
 
 /// Interval at which the loops of a silent cluster look whether it was activated.

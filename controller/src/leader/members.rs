@@ -19,7 +19,8 @@ use crate::{
     leader::decide::membership::{GroupChange, find_common_level, matches_table, next_change},
     raft::{ChangeError, ProposeError},
 };
-use wharf_cluster::{command::Command, event::Event, ids::ControllerId, level::Level};
+use wharf_model::{ids::ControllerId, level::Level};
+use wharf_replicated::{command::Command, event::Event};
 
 /// Interval between checks while a change has to wait, and between attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);

@@ -11,7 +11,7 @@ use std::{
 
 use parking_lot::Mutex;
 use tokio::runtime::{Handle, RuntimeFlavor};
-use wharf_cluster::state::State;
+use wharf_replicated::state::State;
 
 /// Largest number of tasks with which a decision runs on the calling thread: the decision then takes a small
 /// part of a millisecond, less than passing it to another thread.

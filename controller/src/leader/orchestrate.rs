@@ -11,7 +11,7 @@ use crate::{
     raft::ProposeError,
     replica::{Change, Changes},
 };
-use wharf_cluster::ids::Timestamp;
+use wharf_model::ids::Timestamp;
 
 /// Longest sleep before the clock is read again, because the clock may be set during the sleep.
 const MAX_SLEEP: Duration = Duration::from_secs(60);

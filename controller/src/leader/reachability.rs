@@ -9,7 +9,7 @@ use std::{
 
 use super::{LoopResult, decide::Reachability, dispatcher::Sessions};
 use crate::core::Core;
-use wharf_cluster::ids::ControllerId;
+use wharf_model::ids::ControllerId;
 
 /// Interval between comparisons.
 const INTERVAL: Duration = Duration::from_secs(1);

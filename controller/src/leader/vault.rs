@@ -15,9 +15,10 @@ use crate::{
     leader::{decide::membership::is_majority, dispatcher::Dispatcher},
     raft::ProposeError,
 };
-use wharf_cluster::{command::Command, event::Event, ids::ControllerId, state::State};
 use wharf_identity::{VaultError, VaultKey};
+use wharf_model::ids::ControllerId;
 use wharf_proto::v1::{VaultKey as Message, identity_api_client::IdentityApiClient};
+use wharf_replicated::{command::Command, event::Event, state::State};
 
 /// Interval between attempts to send the key to controllers that do not have it.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);

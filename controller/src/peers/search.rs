@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 
 use super::PeerMonitor;
 use crate::{base::settings::is_address, peers::status::list_other_controllers};
-use wharf_cluster::ids::ControllerId;
+use wharf_model::ids::ControllerId;
 use wharf_proto::v1::Greeting;
 
 /// Interval between two searches.

@@ -22,7 +22,7 @@ use crate::{
     peers::transport::describe_error,
     raft::RaftStatus,
 };
-use wharf_cluster::ids::{ControllerId, NodeId, Timestamp};
+use wharf_model::ids::{ControllerId, NodeId, Timestamp};
 use wharf_proto::v1::Greeting;
 
 /// Interval between two reports.

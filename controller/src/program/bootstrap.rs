@@ -25,14 +25,13 @@ use crate::{
     },
     raft::{self, LogStore, ProposeError},
 };
-use wharf_cluster::{
-    command::{Command, Envelope},
-    ids::ControllerId,
-    level::Level,
-    state::Rejection,
-};
 use wharf_codec::{decode_command, encode_command};
 use wharf_identity::{Authority, ClientContext, VaultError, VaultKey};
+use wharf_model::{ids::ControllerId, level::Level};
+use wharf_replicated::{
+    command::{Command, Envelope},
+    state::Rejection,
+};
 
 /// Id of a cluster's first controller.
 pub const FIRST_CONTROLLER: ControllerId = ControllerId(1);

@@ -16,8 +16,8 @@ use crate::{
     },
     features::disaster::inspect::InspectOptions,
 };
-use wharf_cluster::level::Level;
 use wharf_identity::JoinToken;
+use wharf_model::level::Level;
 use wharf_units::{MAX_TEXT_BYTES, read_text};
 
 /// Port at which clients of Docker expect an API with TLS.

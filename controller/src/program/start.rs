@@ -40,8 +40,9 @@ use crate::{
     raft::{self, LogStore, RaftConfig, RaftFailure, RaftThread, StoreError as LogError, leadership},
     replica::Replica,
 };
-use wharf_cluster::{command::Command, ids::ControllerId};
 use wharf_identity::{Credentials, CredentialsCell, TlsPorts};
+use wharf_model::ids::ControllerId;
+use wharf_replicated::command::Command;
 
 /// Longest time that a stopping leader waits for its successor to take over.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);

@@ -19,8 +19,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use crate::harness::{Cluster, list_nodes, wait_for};
-use wharf_cluster::level::Level;
 use wharf_identity::{CredentialsCell, Dialer, IdentityDirectory, JoinDetails, Role, connect, join};
+use wharf_model::level::Level;
 use wharf_proto::v1::{
     AgentMessage, AssignedTask, ControllerMessage, Ended, Generation, Heartbeat, Hello, LoadReport, LogEntry,
     NetworkNewsFollowed, NodeDescription, NodeImagesReply, OpenStream, Platform, ServerFrame, ServiceTraffic,

@@ -69,9 +69,8 @@ pub async fn connect_user(cluster: &Cluster, member: usize, role: &str) -> Chann
         .await
         .unwrap();
     let state = cluster.controller(member).core().read_latest().await.unwrap().state;
-    let account = state.access_record(wharf_cluster::model::AccessKind::Account, "alice").unwrap();
-    let (wharf_cluster::model::AccessValue::Account(account), Some(info)) = (&account.value, state.cluster())
-    else {
+    let account = state.access_record(wharf_model::AccessKind::Account, "alice").unwrap();
+    let (wharf_model::AccessValue::Account(account), Some(info)) = (&account.value, state.cluster()) else {
         panic!("no account")
     };
     let authority = Authority::from_pem(&info.ca_cert, &info.ca_key).unwrap();

@@ -7,12 +7,10 @@ use crate::{
     audit::connect_admin,
     harness::{Cluster, apply, create_web_stack, list_services, new_request_id, wait_for, wait_for_running},
 };
-use wharf_cluster::{
-    command::{Command, Envelope},
-    level::Level,
-};
 use wharf_codec::encode_command;
+use wharf_model::level::Level;
 use wharf_proto::v1::{self, ResetTimeRequest, problem_api_client::ProblemApiClient};
+use wharf_replicated::command::{Command, Envelope};
 
 const DAY: u64 = 86_400_000;
 
@@ -33,7 +31,7 @@ async fn the_remedy_sets_the_time_back_and_a_later_leader_keeps_it() {
     let _agent = Agent::start(&cluster, "one").await;
     // A leader whose clocks were ahead leaves such an entry.
     let first = cluster.leader().await;
-    let at = wharf_cluster::ids::Timestamp(read_clock() + 70 * DAY);
+    let at = wharf_model::ids::Timestamp(read_clock() + 70 * DAY);
     let entry =
         Envelope { at, request: None, command: Command::RaiseLevel { to: Level::NEWEST }, audit: None };
     cluster.controller(first).core().raft.propose(encode_command(&entry)).await.unwrap();

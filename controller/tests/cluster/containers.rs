@@ -14,8 +14,8 @@ use crate::{
         new_request_id, request_kind, wait_for, wait_for_running,
     },
 };
-use wharf_cluster::level::Level;
 use wharf_identity::connect;
+use wharf_model::level::Level;
 use wharf_proto::v1::{
     BindMount, ClientFrame, ConnectTaskRequest, ContainerSpec, CreateContainerRequest, CreateNetworkRequest,
     CreateVolumeRequest, EngineData, FileUse, GetRequest, Interaction, Kind, Lifecycle, Mount, NetworkSpec,

@@ -318,7 +318,7 @@ fn restore_settings(directory: &Path, file: &Path) -> Settings {
         data_dir: directory.join("data"),
         start: StartMode::Restore { file: file.to_owned(), contexts: vec![directory.join("admin.json")] },
         timings: TIMINGS,
-        max_feature_level: wharf_cluster::level::Level::NEWEST,
+        max_feature_level: wharf_model::level::Level::NEWEST,
     }
 }
 

@@ -12,13 +12,13 @@ use tempfile::TempDir;
 use tokio::time::Instant;
 use tonic::{Status, transport::Channel};
 
-use wharf_cluster::level::Level;
 use wharf_controller::{
     Controller, ControllerError,
     base::settings::{Settings, StartMode, Timings},
     raft::StoreError,
 };
 use wharf_identity::{ClientContext, CredentialsCell, connect};
+use wharf_model::level::Level;
 use wharf_proto::v1::{
     self, GetRequest, Kind, Object, ShowTokenRequest, control_api_client::ControlApiClient, object,
 };

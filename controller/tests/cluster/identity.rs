@@ -26,7 +26,7 @@ fn create_details(role: Role, name: &str) -> JoinDetails {
         advertise_address: "127.0.0.1:5000".to_owned(),
         names: vec!["registry.example".to_owned()],
         description: (role == Role::Agent).then(|| describe_node(name)),
-        level: wharf_cluster::level::Level::NEWEST.0.into(),
+        level: wharf_model::level::Level::NEWEST.0.into(),
     }
 }
 

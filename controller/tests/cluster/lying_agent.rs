@@ -192,7 +192,7 @@ async fn a_name_is_no_shell_text(cluster: &Cluster) {
             advertise_address: String::new(),
             names: Vec::new(),
             description: Some(describe_node(name)),
-            level: wharf_cluster::level::Level::NEWEST.0.into(),
+            level: wharf_model::level::Level::NEWEST.0.into(),
         };
         let refusal = join(&cluster.addresses(), &token, details, &directory).await.err();
         assert!(format!("{refusal:?}").contains("the name of a node"), "{name}: {refusal:?}");
@@ -287,7 +287,7 @@ fn create_next_lie(previous: &Message, task: &v1::AssignedTask) -> Option<Messag
             Message::RecentUsage(v1::RecentUsage { routes: vec![route], ..Default::default() })
         }
         Message::RecentUsage(_) => {
-            let id: wharf_cluster::ids::TaskId = task.id.parse().ok()?;
+            let id: wharf_model::ids::TaskId = task.id.parse().ok()?;
             let load = v1::TaskLoad { task: id.0, nano_cpus: u64::MAX, memory: u64::MAX };
             Message::LoadReport(v1::LoadReport { tasks: vec![load], ..Default::default() })
         }

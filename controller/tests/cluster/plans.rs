@@ -8,20 +8,21 @@ use std::{
 use futures::FutureExt;
 use tokio::task::spawn_blocking;
 
-use wharf_cluster::{
-    access::Rights,
-    command::{Command, Envelope},
-    ids::Timestamp,
-    level::Level,
-    model::{Condition, Dependency, Mode, NodeDescription, NodeState, ServiceSpec, StackSpec},
-    state::State,
-};
 use wharf_controller::{
     access::Requester,
     core::vault::Vault,
     features::plans::{Change, ImageReader, plan_change},
 };
+use wharf_model::{
+    Condition, Dependency, Mode, NodeDescription, NodeState, ServiceSpec, StackSpec, ids::Timestamp,
+    level::Level,
+};
 use wharf_proto::v1::PlanStackResponse;
+use wharf_replicated::{
+    access::Rights,
+    command::{Command, Envelope},
+    state::State,
+};
 
 /// Registry in which the last letter of a digest stands for the version. The letter `c` has none.
 struct Images;

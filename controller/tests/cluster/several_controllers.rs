@@ -12,9 +12,9 @@ use crate::{
         new_request_id, request_kind, wait_for, wait_for_running,
     },
 };
-use wharf_cluster::level::Level;
 use wharf_controller::{ControllerError, base::settings::StartMode, raft::RaftConfig};
 use wharf_identity::connect;
+use wharf_model::level::Level;
 use wharf_proto::v1::{
     self, ApplyStackRequest, GetRequest, Kind, RemoveControllerRequest, SyncStandbysRequest,
     TransferLeadershipRequest, neighbour_api_client::NeighbourApiClient, object,

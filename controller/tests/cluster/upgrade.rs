@@ -1,6 +1,6 @@
 //! Upgrade of a running cluster, one controller at a time, and the refusal of programs that are too old. The
 //! controllers simulate the previous version by supporting only its feature level. Their first entry was
-//! written by the real first version (`crates/codec/tests/fixtures/level1`).
+//! written by the real first version (`crates/cluster/codec/tests/fixtures/level1`).
 
 use tokio_stream::once;
 use tonic::{Code, Status};
@@ -13,8 +13,8 @@ use crate::{
         wait_for,
     },
 };
-use wharf_cluster::level::Level;
 use wharf_identity::{IdentityDirectory, JoinDetails, Role, connect, join};
+use wharf_model::level::Level;
 use wharf_proto::v1::{
     AgentMessage, GetRequest, Hello, Kind, NodeDescription, agent_api_client::AgentApiClient, agent_message,
 };
@@ -22,7 +22,7 @@ use wharf_proto::v1::{
 /// Returns the log entries that the first version wrote. Each line of the file is one entry in hexadecimal.
 fn read_fixture() -> Vec<Vec<u8>> {
     let byte = |digits: &[u8]| u8::from_str_radix(str::from_utf8(digits).unwrap(), 16).unwrap();
-    let lines = include_str!("../../../crates/codec/tests/fixtures/level1/log.txt").lines();
+    let lines = include_str!("../../../crates/cluster/codec/tests/fixtures/level1/log.txt").lines();
     lines.map(|line| line.as_bytes().chunks(2).map(byte).collect()).collect()
 }
 

@@ -8,10 +8,8 @@ use clap::{
     Args, Subcommand,
     builder::{PossibleValue, PossibleValuesParser},
 };
-use wharf_cluster::{
-    access::{Action, PRIVILEGE_KINDS},
-    model::{AddressRange, Grant, StackPattern},
-};
+use wharf_model::{AddressRange, Grant, StackPattern};
+use wharf_replicated::access::{Action, PRIVILEGE_KINDS};
 
 #[derive(Debug, Args)]
 pub struct ListAccess {
@@ -86,7 +84,7 @@ Example:
         names: Vec<String>,
         /// Stop admitting this address of an account that is already removed; can be repeated
         #[arg(long, value_parser = super::auth::parse_addresses, value_name = "ADDRESS")]
-        close: Vec<wharf_cluster::model::AddressRange>,
+        close: Vec<wharf_model::AddressRange>,
     },
 }
 

@@ -4,10 +4,7 @@ use super::access::ListAccess;
 use anyhow::Context;
 use clap::{ArgGroup, Args, Subcommand};
 use std::{path::PathBuf, time::Duration};
-use wharf_cluster::{
-    error::InvalidValue,
-    model::{AddressRange, Grant},
-};
+use wharf_model::{AddressRange, Grant, error::InvalidValue};
 
 #[derive(Debug, Args)]
 pub struct GivenRoles {

@@ -2,7 +2,7 @@
 
 use super::{Format, store::parse_key_value};
 use clap::{Args, Subcommand};
-use wharf_cluster::model::{AddressRange, Subnet};
+use wharf_model::{AddressRange, Subnet};
 
 #[derive(Debug, Subcommand)]
 pub enum NetworkCommand {

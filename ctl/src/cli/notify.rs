@@ -4,7 +4,7 @@
 use super::Format;
 use clap::{Args, Subcommand, ValueEnum};
 use std::{path::PathBuf, time::Duration};
-use wharf_cluster::model::StackPattern;
+use wharf_model::StackPattern;
 
 #[derive(Debug, Subcommand)]
 pub enum NotifyCommand {

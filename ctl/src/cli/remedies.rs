@@ -4,7 +4,7 @@
 use super::Cli;
 use clap::{CommandFactory, Parser};
 use std::{fs, path::Path};
-use wharf_cluster::{backup::SET_REPOSITORY_COMMAND, state::ACTIVATE_COMMAND};
+use wharf_replicated::{backup::SET_REPOSITORY_COMMAND, state::ACTIVATE_COMMAND};
 
 /// Programs other than `wharf` that remedies name.
 const OTHER_PROGRAMS: &str =
@@ -74,7 +74,7 @@ fn list_remedies_of_rejections(directory: &Path) -> Vec<Vec<String>> {
 
 #[test]
 fn each_remedy_for_the_client_parses() {
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/problems/src");
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/operation/problems/src");
     let constants = [SET_REPOSITORY_COMMAND, ACTIVATE_COMMAND];
     let mut commands: Vec<Vec<String>> =
         constants.iter().map(|line| line.split(' ').map(str::to_owned).collect()).collect();
@@ -128,7 +128,7 @@ fn each_message_advises_commands_and_options_that_exist() {
     assert_eq!(find_unknown_word(&root, "volume delete data"), Some("delete"));
     assert_eq!(find_unknown_word(&root, "volume rm data --to a1"), Some("--to"));
     let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let sources = ["agent", "controller", "crates/cluster", "crates/machines", "ctl"]
+    let sources = ["agent", "controller", "crates/cluster", "crates/clients/machines", "ctl"]
         .into_iter()
         .flat_map(|name| read_sources(&workspace.join(name).join("src")));
     let (mut count, mut faults) = (0, Vec::new());

@@ -7,7 +7,7 @@
 use super::Format;
 use clap::{Args, Subcommand};
 use std::{path::PathBuf, time::Duration};
-use wharf_cluster::model::FORGES;
+use wharf_model::FORGES;
 
 /// Examples in the help of `wharf source`.
 pub(super) const EXAMPLES: &str = "\

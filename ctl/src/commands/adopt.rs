@@ -37,7 +37,7 @@ use crate::{
 use records::{Adoption, Stage};
 use std::{collections::BTreeSet, time::Duration};
 use wharf_adopt::Choices;
-use wharf_cluster::model::NodeState;
+use wharf_model::NodeState;
 use wharf_proto::v1::{Kind, Node, adoption_request::Step};
 use wharf_units::text::{clean_message_line, escape_value};
 

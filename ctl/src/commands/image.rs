@@ -27,8 +27,8 @@ use crate::{
         registry::REGISTRIES_TIMEOUT,
     },
 };
-use wharf_cluster::model::explicit_registry;
 use wharf_image::{ImageName, Images};
+use wharf_model::explicit_registry;
 
 /// Returns whether a command uses the nodes of a cluster.
 fn needs_cluster(command: &ImageCommand) -> bool {

@@ -13,7 +13,7 @@ use crate::{
 use futures::StreamExt;
 use std::{pin::pin, time::Duration};
 use tokio::time::timeout;
-use wharf_cluster::model::{AddressRange, INGRESS_NETWORK};
+use wharf_model::{AddressRange, INGRESS_NETWORK};
 use wharf_proto::kinds::NETWORKS;
 use wharf_proto::v1::{
     ConnectTaskRequest, CreateNetworkRequest, DisconnectTaskRequest, GetRequest, Kind, NetworkSpec,

@@ -27,7 +27,7 @@ use wharf_client::{
     Transport,
     watch::{Update, Watch},
 };
-use wharf_cluster::model::{DeploymentState, SourceSpec};
+use wharf_model::{DeploymentState, SourceSpec};
 use wharf_proto::{
     kinds::FromObject,
     v1::{

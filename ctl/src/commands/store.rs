@@ -11,7 +11,7 @@ use crate::{
     stored_files,
 };
 use std::io::{Write, stdout};
-use wharf_cluster::model::FileKind;
+use wharf_model::FileKind;
 use wharf_proto::{
     kinds::{CONFIGS, Description, SECRETS},
     v1::{GetRecipientRequest, GetRequest, SopsKey, StoreFileRequest, object},

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 use tonic::Code;
-use wharf_cluster::model::RUN_STACK;
+use wharf_model::RUN_STACK;
 use wharf_proto::v1::{Interaction, Run, interaction::What};
 
 use super::{Session, open_session, wait_for_start};

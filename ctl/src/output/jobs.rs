@@ -5,7 +5,7 @@ use super::{Table, fit_table};
 use crate::output::advise_wharf;
 use jiff::{Timestamp, tz::TimeZone};
 use std::time::Duration;
-use wharf_cluster::{model::ExecutionState, timetable::find_time_zone};
+use wharf_model::{ExecutionState, timetable::find_time_zone};
 use wharf_problems::{Kind, TypedProblem};
 use wharf_proto::display::{format_running, format_values};
 use wharf_proto::v1::{JobRun, Problem, Service};

@@ -5,7 +5,7 @@ use crate::{
     failure::Result,
     output::{advise, time::now_millis},
 };
-use wharf_cluster::model::{AccessKind, AccountKind};
+use wharf_model::{AccessKind, AccountKind};
 use wharf_proto::v1::{AccessRecord, ListAccessRequest, access_record::Value};
 use wharf_units::{CommandLine, text::quote_word};
 

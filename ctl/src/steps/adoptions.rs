@@ -7,7 +7,7 @@ use crate::{
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status};
-use wharf_cluster::model::NodeState;
+use wharf_model::NodeState;
 use wharf_proto::v1::{
     AdoptedProjects, AdoptionPhase, AdoptionRecord, AdoptionRequest, Loss, Node,
     adoption_api_client::AdoptionApiClient, adoption_reply::Reply, adoption_request::Step,

@@ -7,7 +7,7 @@ use crate::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 use wharf_client::removals::list_losses;
-use wharf_cluster::ids::Timestamp;
+use wharf_model::ids::Timestamp;
 use wharf_proto::{
     removals::describe_losses,
     v1::{Loss, LossKind, NodeRemoval, VolumeRemoval, plan_removal_request::Target},

@@ -2,8 +2,8 @@
 
 use crate::failure::{Failure, Result};
 use std::io::{Read, stdin};
-use wharf_cluster::model::explicit_registry;
 use wharf_image::ImageName;
+use wharf_model::explicit_registry;
 use wharf_units::read_text;
 
 /// Maximum size of a password in bytes. The cluster has the same limit.

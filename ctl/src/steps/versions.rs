@@ -7,11 +7,12 @@ use crate::{
 };
 use std::collections::BTreeMap;
 use wharf_client::release_changes::{Builds, describe_images};
-use wharf_cluster::{diff::Disclosure, model::RolloutState};
+use wharf_model::RolloutState;
 use wharf_proto::{
     display::{compare_versions, find_release_of},
     v1::{GetRequest, Kind, Release, Service, TemplateVersion},
 };
+use wharf_replicated::diff::Disclosure;
 
 /// Returns whether a user requested the rollback. Automatic rollbacks have a message with the reason.
 pub(crate) fn is_requested_rollback(rollout: &wharf_proto::v1::Rollout) -> bool {

@@ -13,15 +13,11 @@ use crate::{
     v1::{self, access_record::Value},
 };
 use std::collections::BTreeSet;
-use wharf_cluster::{
-    access::Privilege,
-    error::InvalidValue,
-    ids::Timestamp,
-    model::{
-        AccessKind, AccessRecord, AccessValue, Account, AccountKind, AccountSecret, Grant, Group, Permit,
-        Quota,
-    },
+use wharf_model::{
+    AccessKind, AccessRecord, AccessValue, Account, AccountKind, AccountSecret, Grant, Group, Permit, Quota,
+    error::InvalidValue, ids::Timestamp,
 };
+use wharf_replicated::access::Privilege;
 
 /// Largest number of roles, groups or patterns in a record. It is small, because each request is checked
 /// against the lists of its account.

@@ -5,10 +5,7 @@
 
 use super::Invalid;
 use crate::v1;
-use wharf_cluster::{
-    error::InvalidValue,
-    model::{AddressRange, AllowedSources, PortRange, SourceRule},
-};
+use wharf_model::{AddressRange, AllowedSources, PortRange, SourceRule, error::InvalidValue};
 
 /// Converts the rules for the published ports of a service.
 ///

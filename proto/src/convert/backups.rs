@@ -6,11 +6,10 @@
 use super::{Invalid, check_file_name, keywords::parse_keyword, service::convert_schedule};
 use crate::limits::reject_if;
 use crate::v1;
-use wharf_cluster::{
-    backup::Repository,
-    keywords::Keyword,
-    model::{BackupPolicy, BackupResult, CopyMode, FileKind, REPOSITORY_SECRETS, RETENTION_RULES},
+use wharf_model::{
+    BackupPolicy, BackupResult, CopyMode, FileKind, REPOSITORY_SECRETS, RETENTION_RULES, keywords::Keyword,
 };
+use wharf_replicated::backup::Repository;
 
 /// Largest length of a snapshot's name.
 const MAX_SNAPSHOT_NAME: usize = 100;

@@ -7,12 +7,10 @@ use crate::{
     project, v1,
 };
 use std::collections::{BTreeMap, BTreeSet};
-use wharf_cluster::ids::Millis;
-use wharf_cluster::keywords::Keyword;
-use wharf_cluster::model::{
+use wharf_model::{
     BlockIo, ContainerSpec, Devices, Dns, HealthCheck, HealthTest, Hooks, Isolation, KernelSettings,
     Lifecycle, LogConfig, Mount, MountKind, Port, PortMode, PortRange, PullPolicy, Submounts, Terminal,
-    Ulimit,
+    Ulimit, ids::Millis, keywords::Keyword,
 };
 
 impl TryFrom<v1::ContainerSpec> for ContainerSpec {
@@ -85,7 +83,7 @@ impl TryFrom<v1::ContainerSpec> for ContainerSpec {
             lifecycle: message.lifecycle.map(Lifecycle::try_from).transpose()?,
             csi_driver: message.csi_driver.map(TryInto::try_into).transpose()?,
             // Only controllers set these two fields, so a spec in a message does not have them.
-            socket_account: wharf_cluster::model::Principal::default(),
+            socket_account: wharf_model::Principal::default(),
             joins_ingress: false,
             initial_files: message.initial_files,
             disposable_paths: convert_disposable_paths(message.disposable_paths)?,
@@ -95,7 +93,7 @@ impl TryFrom<v1::ContainerSpec> for ContainerSpec {
 
 fn convert_disposable_paths(paths: Vec<String>) -> Result<BTreeSet<String>, Invalid> {
     let field = "x-wharf-disposable";
-    reject_if(paths.len() > wharf_cluster::model::MAX_IMAGE_VOLUMES, field, "has too many paths")?;
+    reject_if(paths.len() > wharf_model::MAX_IMAGE_VOLUMES, field, "has too many paths")?;
     for path in &paths {
         limits::check_text(field, path)?;
         reject_if(!path.starts_with('/'), field, "needs absolute paths")?;

@@ -4,11 +4,7 @@
 use super::keywords::parse_keyword;
 use super::{Invalid, check_labels};
 use crate::{limits, v1};
-use wharf_cluster::keywords::Keyword;
-use wharf_cluster::{
-    ids::Timestamp,
-    model::{ContainerState, Lifecycle, PortBinding, PublishedPort},
-};
+use wharf_model::{ContainerState, Lifecycle, PortBinding, PublishedPort, ids::Timestamp, keywords::Keyword};
 
 /// Largest size of the Docker client's request that is stored with a container, together with its summary, in
 /// bytes.

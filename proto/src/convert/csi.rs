@@ -7,10 +7,8 @@ use crate::{
 };
 use std::collections::BTreeMap;
 use tonic::Code;
-use wharf_cluster::{
-    csi::{CallError, ErrorKind},
-    model::{CsiDriver, CsiHandle, CsiPlugin, CsiSpec, FileKind, Topology},
-};
+use wharf_model::{CsiDriver, CsiHandle, CsiPlugin, CsiSpec, FileKind, Topology};
+use wharf_replicated::csi::{CallError, ErrorKind};
 
 /// Longest message of a driver that the cluster stores, in bytes.
 const MAX_MESSAGE_LENGTH: usize = 1000;

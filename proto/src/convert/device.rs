@@ -2,7 +2,7 @@
 
 use super::Invalid;
 use crate::{limits, v1};
-use wharf_cluster::model::{DeviceRequest, NodeDevice, WHOLE_DEVICE};
+use wharf_model::{DeviceRequest, NodeDevice, WHOLE_DEVICE};
 
 /// Longest full name of a device in bytes: vendor (253), class (63) and name (63) as in the CDI
 /// specification, with two separators.

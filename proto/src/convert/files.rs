@@ -3,8 +3,7 @@
 use super::keywords::parse_keyword;
 use super::{Invalid, check_labels};
 use crate::{limits, v1};
-use wharf_cluster::keywords::Keyword;
-use wharf_cluster::model::{ENVIRONMENT_TARGET, FileKind, FileSpec, FileUse};
+use wharf_model::{ENVIRONMENT_TARGET, FileKind, FileSpec, FileUse, keywords::Keyword};
 
 /// Highest mode of a file: all permissions, with the set-id and sticky bits.
 const MAX_MODE: u32 = 0o7777;

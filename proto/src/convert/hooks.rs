@@ -2,7 +2,7 @@
 
 use super::Invalid;
 use crate::{limits, v1};
-use wharf_cluster::model::{Hook, Hooks};
+use wharf_model::{Hook, Hooks};
 
 /// Largest number of hooks of one kind.
 const MAX_HOOKS: usize = 64;

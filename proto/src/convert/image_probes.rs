@@ -3,12 +3,12 @@
 
 use crate::v1;
 use std::collections::BTreeMap;
-use wharf_cluster::{
+use wharf_model::{
+    ImageParts, ImageVariant,
     ids::Timestamp,
-    model::{ImageParts, ImageVariant},
-    update_policy::WATCHTOWER_PREFIX,
     versions::{Version, VersionRange, list_specific_tags},
 };
+use wharf_replicated::update_policy::WATCHTOWER_PREFIX;
 
 /// Largest number of tags in an answer.
 const MAX_TAGS: usize = 1000;

@@ -7,8 +7,7 @@ use crate::{
     limits::{self, reject_if},
     v1,
 };
-use wharf_cluster::keywords::Keyword;
-use wharf_cluster::model::{APPARMOR_DEFAULT, DeviceNode, Devices, Isolation, Seccomp, Terminal};
+use wharf_model::{APPARMOR_DEFAULT, DeviceNode, Devices, Isolation, Seccomp, Terminal, keywords::Keyword};
 
 impl TryFrom<v1::Isolation> for Isolation {
     type Error = Invalid;

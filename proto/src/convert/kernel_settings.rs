@@ -3,7 +3,7 @@
 use super::Invalid;
 use crate::{limits, v1};
 use std::net::IpAddr;
-use wharf_cluster::model::{BlockIo, DeviceRate, DeviceWeight, Dns, KernelSettings};
+use wharf_model::{BlockIo, DeviceRate, DeviceWeight, Dns, KernelSettings};
 
 impl TryFrom<v1::KernelSettings> for KernelSettings {
     type Error = Invalid;

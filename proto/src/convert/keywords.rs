@@ -1,8 +1,7 @@
 //! Parsers for the keywords in requests.
 
 use super::Invalid;
-use wharf_cluster::keywords::Keyword;
-use wharf_cluster::model::{Availability, DesiredState, FileKind, JoinRole};
+use wharf_model::{Availability, DesiredState, FileKind, JoinRole, keywords::Keyword};
 
 /// Parses the keyword in a field of a message.
 pub(super) fn parse_keyword<T: Keyword>(field: &str, text: &str) -> Result<T, Invalid> {

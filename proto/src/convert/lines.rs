@@ -6,9 +6,9 @@
 
 use super::Invalid;
 use crate::v1;
-use wharf_cluster::{
+use wharf_model::{
+    ServiceSpec,
     expand::{Field, Part, has_placeholder, parse_parts},
-    model::ServiceSpec,
 };
 
 /// Checks the names and the syslog tag of a container.

@@ -7,8 +7,7 @@
 use super::Invalid;
 use crate::{limits, v1};
 use std::collections::BTreeMap;
-use wharf_cluster::keywords::Keyword;
-use wharf_cluster::model::{Condition, Dependency, NetworkMode, ServiceSpec, SharedNamespaces};
+use wharf_model::{Condition, Dependency, NetworkMode, ServiceSpec, SharedNamespaces, keywords::Keyword};
 
 const SERVICE_PREFIX: &str = "service:";
 

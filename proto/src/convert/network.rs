@@ -4,8 +4,7 @@ use super::keywords::parse_keyword;
 use super::{Invalid, check_labels};
 use crate::{limits, v1};
 use std::{collections::BTreeMap, net::Ipv4Addr};
-use wharf_cluster::keywords::Keyword;
-use wharf_cluster::model::{NetworkSpec, NetworkUse, parse_mtu};
+use wharf_model::{NetworkSpec, NetworkUse, keywords::Keyword, parse_mtu};
 
 /// Converts and checks the settings of a network.
 ///
@@ -25,7 +24,7 @@ pub fn convert_network_spec(message: v1::NetworkSpec) -> Result<NetworkSpec, Inv
         ipv6: message.ipv6,
         encrypted: message.encrypted,
         subnet: subnet
-            .map_err(|error: wharf_cluster::model::SubnetError| Invalid::new("subnet", error.to_string()))?,
+            .map_err(|error: wharf_model::SubnetError| Invalid::new("subnet", error.to_string()))?,
         external: message.external,
         labels: message.labels,
         conf_list: message.conf_list,

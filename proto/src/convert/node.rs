@@ -3,8 +3,7 @@
 use super::keywords::parse_keyword;
 use super::{Invalid, check_labels, device};
 use crate::{limits, v1};
-use wharf_cluster::keywords::Keyword;
-use wharf_cluster::model::{ClosedPorts, NodeDescription, Platform, PortRange, Protocol};
+use wharf_model::{ClosedPorts, NodeDescription, Platform, PortRange, Protocol, keywords::Keyword};
 
 impl From<&ClosedPorts> for v1::ClosedPorts {
     fn from(closed: &ClosedPorts) -> Self {

@@ -7,7 +7,7 @@ use super::{
     check_labels,
 };
 use crate::{limits, v1};
-use wharf_cluster::model::{LoginRule, Provider};
+use wharf_model::{LoginRule, Provider};
 
 impl TryFrom<&v1::Provider> for Provider {
     type Error = Invalid;

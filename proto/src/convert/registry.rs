@@ -10,7 +10,7 @@ use crate::{
     limits::{self, reject_if},
     v1,
 };
-use wharf_cluster::model::{RegistryReplica, RegistryRoles, ReplicaReport};
+use wharf_model::{RegistryReplica, RegistryRoles, ReplicaReport};
 
 /// Longest `HOST:PORT` in bytes: 255 for the host, two brackets around an IPv6 address, and six for the port
 /// with its colon.

@@ -7,14 +7,14 @@ use crate::{
     v1,
 };
 use std::collections::{BTreeMap, BTreeSet};
-use wharf_cluster::ids::Millis;
-use wharf_cluster::keywords::Keyword;
-use wharf_cluster::model::{
+use wharf_model::{
     Affinity, AllowedSources, Canary, Dependency, ImagePolicy, MAX_AFFINITIES, MAX_PRIORITY, Mode, Placement,
     Platform, Preference, Reservation, Resources, RestartPolicy, RollbackHints, ScalePolicy, Schedule,
     ServiceName, ServiceSpec, TaskTemplate, UpdateConfig,
+    ids::Millis,
+    keywords::Keyword,
+    timetable::{ScheduleError, Timetable},
 };
-use wharf_cluster::timetable::{ScheduleError, Timetable};
 
 /// Checks the full name of a service.
 ///
@@ -83,7 +83,7 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
             // `run` marks the service of a single container, as of `wharf run`, which stacks cannot declare.
             run: None,
             // The cluster records the author when it accepts the change.
-            author: wharf_cluster::model::Author::default(),
+            author: wharf_model::Author::default(),
             depends_on: convert_dependencies(message.depends_on)?,
             // Settings that a client of Docker's API has posted. They are stored so that it reads them back
             // unchanged.
@@ -162,7 +162,7 @@ fn convert_parameters(
     )?;
     limits::check_count(FIELD, names.len())?;
     for name in &names {
-        wharf_cluster::model::check_parameter_name(name).map_err(|reason| Invalid::new(FIELD, reason.0))?;
+        wharf_model::check_parameter_name(name).map_err(|reason| Invalid::new(FIELD, reason.0))?;
     }
     Ok(names.into_iter().collect())
 }

@@ -2,8 +2,7 @@
 //! deployed automatically, and a *deployment* is one attempt to make the stack run a commit.
 
 use crate::v1;
-use wharf_cluster::ids::Millis;
-use wharf_cluster::model::{Deployment, DeploymentMessage, SourceSpec};
+use wharf_model::{Deployment, DeploymentMessage, SourceSpec, ids::Millis};
 
 /// Converts between two types with the same fields. The fields after the semicolon are durations.
 macro_rules! convert_settings {

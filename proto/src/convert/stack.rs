@@ -3,10 +3,7 @@
 use super::{Invalid, check_network_name, convert_network_spec, files, namespaces, volumes};
 use crate::{limits, v1};
 use std::collections::BTreeMap;
-use wharf_cluster::{
-    expand::has_placeholder,
-    model::{FileKind, FileSpec, ServiceSpec, StackSpec, VolumeSpec},
-};
+use wharf_model::{FileKind, FileSpec, ServiceSpec, StackSpec, VolumeSpec, expand::has_placeholder};
 
 impl TryFrom<v1::StackSpec> for StackSpec {
     type Error = Invalid;

@@ -10,12 +10,10 @@
 use super::Invalid;
 use crate::{limits::reject_if, v1};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
-use wharf_cluster::{
+use wharf_model::{
+    CopyRole, StandbyOrder, StandbyPhase, StandbyPolicy, VolumeCopy,
+    fencing::{Leftover, MAX_ANCESTORS, Report},
     ids::{Millis, NodeId, TaskId, Timestamp, to_millis},
-    model::{
-        CopyRole, StandbyOrder, StandbyPhase, StandbyPolicy, VolumeCopy,
-        fencing::{Leftover, MAX_ANCESTORS, Report},
-    },
 };
 
 /// Largest length of a node's error in characters. It is limited because the leader may write the error to

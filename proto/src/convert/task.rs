@@ -3,11 +3,11 @@
 use super::Invalid;
 use crate::{limits, v1};
 use std::{collections::BTreeMap, sync::Arc};
-use wharf_cluster::{
-    command::{ImageVolumeReport, TaskReport},
+use wharf_model::{
+    ContainerState, DataFinding, Exit, Hindrances, MAX_IMAGE_VOLUMES, PublishedPort, TaskState,
     ids::{NodeId, TaskId, Timestamp},
-    model::{ContainerState, DataFinding, Exit, Hindrances, MAX_IMAGE_VOLUMES, PublishedPort, TaskState},
 };
+use wharf_replicated::command::{ImageVolumeReport, TaskReport};
 
 /// Longest message of a report in bytes. Longer messages are truncated.
 const MAX_MESSAGE_LENGTH: usize = 2048;

@@ -10,12 +10,10 @@ use crate::{
     project, v1,
 };
 use std::{collections::BTreeMap, sync::Arc};
-use wharf_cluster::{
+use wharf_model::{
+    BackupPolicy, Binding, CsiSpec, DirectoryMount, DirectorySpec, LOCAL_DRIVER, SIZE_OPTION, VolumeSpec,
+    check_size_option,
     expand::{Field, Part, has_placeholder, parse_parts},
-    model::{
-        BackupPolicy, Binding, CsiSpec, DirectoryMount, DirectorySpec, LOCAL_DRIVER, SIZE_OPTION, VolumeSpec,
-        check_size_option,
-    },
 };
 
 /// Converts and checks the settings of a volume.

@@ -1,7 +1,8 @@
 //! Rows of tables and lines of details. The terminal and the console each show the values in their own way.
 
 use std::collections::BTreeMap;
-use wharf_cluster::{access::find_owner, model::RUN_STACK};
+use wharf_model::RUN_STACK;
+use wharf_replicated::access::find_owner;
 
 /// Content of a cell. Times are in milliseconds since the Unix epoch.
 #[derive(Clone, Debug)]

@@ -6,7 +6,7 @@ use super::{
 };
 use crate::v1::{Kind, RemoveFileRequest, StoredFile};
 use std::borrow::Cow;
-use wharf_cluster::model::FileKind;
+use wharf_model::FileKind;
 
 /// Describes secrets as a kind of object.
 pub const SECRETS: Description = Description {

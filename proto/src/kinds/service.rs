@@ -6,7 +6,7 @@ use crate::{
     v1::{Kind, RemoveServiceRequest, Service},
 };
 use std::borrow::Cow;
-use wharf_cluster::model::{RolloutState, update_stage::Stage};
+use wharf_model::{RolloutState, update_stage::Stage};
 
 /// Describes services as a kind of object.
 pub const SERVICES: Description = Description {

@@ -5,10 +5,7 @@
 use super::{Described, Description, Row, Value};
 use crate::v1::{Kind, Source, SourceDeployment, SourceStack};
 use std::borrow::Cow;
-use wharf_cluster::{
-    keywords::Keyword,
-    model::{Commit, DeploymentState},
-};
+use wharf_model::{Commit, DeploymentState, keywords::Keyword};
 
 /// Git repositories that stacks follow.
 pub const SOURCES: Description = Description {

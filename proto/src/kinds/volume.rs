@@ -9,7 +9,7 @@ use super::{
 };
 use crate::v1::{Kind, Volume, VolumeSpec};
 use std::{borrow::Cow, collections::BTreeSet};
-use wharf_cluster::model::{
+use wharf_model::{
     CopyRole, LOCAL_DRIVER, NodeState, find_size_limit, mask_mount_flags, mask_volume_options,
 };
 

@@ -7,7 +7,7 @@
 
 use std::{mem::take, net::Ipv4Addr};
 
-use wharf_cluster::ids::NodeId;
+use wharf_model::ids::NodeId;
 
 use super::{InvalidPacking, decode_column, encode_column, take_u32};
 use crate::v1::{NetworkNews, NetworkPeer, PeerRun};

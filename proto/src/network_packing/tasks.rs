@@ -8,7 +8,7 @@
 
 use std::{borrow::Cow, net::Ipv4Addr};
 
-use wharf_cluster::ids::{NodeId, TaskId};
+use wharf_model::ids::{NodeId, TaskId};
 
 use super::{InvalidPacking, decode_column, encode_column, take_u32};
 use crate::v1::{AddressColumn, NetworkNews, TaskEndpoint, TaskRun};

@@ -1,17 +1,15 @@
 //! Conversion of standalone containers (the containers of `docker run`) to messages and to entries of the
 //! Raft log.
 
-use wharf_cluster::{
-    command::{Command, Envelope, TaskReport},
+use wharf_codec::{decode_command, encode_command};
+use wharf_model::{
+    ContainerHealth, ContainerPhase, ContainerRestart, ContainerSpec, ContainerState, Exit, Lifecycle,
+    PortBinding, Protocol, PublishedPort, ServiceSpec, TaskState, TaskTemplate,
     ids::{NodeId, TaskId, Timestamp},
     level::Level,
-    model::{
-        ContainerHealth, ContainerPhase, ContainerRestart, ContainerSpec, ContainerState, Exit, Lifecycle,
-        PortBinding, Protocol, PublishedPort, ServiceSpec, TaskState, TaskTemplate,
-    },
 };
-use wharf_codec::{decode_command, encode_command};
 use wharf_proto::{convert::check_container_name, v1};
+use wharf_replicated::command::{Command, Envelope, TaskReport};
 
 fn create_report() -> TaskReport {
     let port = |published, protocol, host_ip: Option<&str>| PublishedPort {
@@ -45,7 +43,7 @@ fn create_report() -> TaskReport {
         container: Some(container.into()),
         node_trouble: true,
         unhealthy: false,
-        hindrances: wharf_cluster::model::Hindrances::default(),
+        hindrances: wharf_model::Hindrances::default(),
         data: std::collections::BTreeMap::new(),
         never_started: false,
         exposed_port: None,

@@ -1,6 +1,6 @@
 //! Values that nodes write into formats with one entry in each line.
 
-use wharf_cluster::model::{ContainerSpec, ServiceSpec};
+use wharf_model::{ContainerSpec, ServiceSpec};
 use wharf_proto::v1;
 
 const FORGED: &str = "web\n127.0.0.7 database";

@@ -3,7 +3,7 @@
 use std::{borrow::Cow, net::Ipv4Addr};
 
 use prost::Message;
-use wharf_cluster::ids::{NodeId, TaskId};
+use wharf_model::ids::{NodeId, TaskId};
 use wharf_proto::{
     network_packing::{InvalidPacking, TaskChanges, TaskRow, pack, unpack},
     v1::{CanaryShare, NetworkNews, NetworkPeer, NodeNetwork, PeerChanges, TaskAlias, TaskEndpoint},

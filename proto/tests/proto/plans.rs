@@ -1,6 +1,5 @@
 //! Plans as text, and what they hide.
 
-use wharf_cluster::diff::Difference;
 use wharf_proto::{
     differences::{DifferenceKind, Disclosure},
     plan_text::{self, PlainStyle},
@@ -8,6 +7,7 @@ use wharf_proto::{
     remarks::NoteKind,
     v1::{PlanStackResponse, PlannedChange, PlannedFailure, PlannedNote, PlannedObject, PlannedPlacement},
 };
+use wharf_replicated::diff::Difference;
 
 fn format_plan(plan: &PlanStackResponse) -> String {
     let mut plan = plan.clone();

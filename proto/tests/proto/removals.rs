@@ -1,6 +1,6 @@
 //! Texts for what a removal would lose.
 
-use wharf_cluster::ids::Timestamp;
+use wharf_model::ids::Timestamp;
 use wharf_proto::{
     removals::describe_losses,
     v1::{Loss, LossKind},

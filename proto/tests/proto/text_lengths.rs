@@ -1,7 +1,7 @@
 //! Limits for the lengths of texts in messages.
 
 use std::collections::BTreeMap;
-use wharf_cluster::model::{NodeDescription, ServiceSpec};
+use wharf_model::{NodeDescription, ServiceSpec};
 use wharf_proto::{
     convert::{Invalid, convert_network_spec, convert_volume_spec},
     interact::check_interaction,

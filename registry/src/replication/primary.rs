@@ -17,7 +17,7 @@ use std::time::Duration;
 use anyhow::{Result, anyhow, bail, ensure};
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
-use wharf_cluster::model::{RegistryReplica, count_writes_before};
+use wharf_model::{RegistryReplica, count_writes_before};
 use wharf_standby::registry::Primary;
 
 use super::protocol::{Changes, Cursor, PAGE_OBJECTS, Query, Request, encode_part};

@@ -12,7 +12,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use wharf_cluster::model::RegistryReplica;
+use wharf_model::RegistryReplica;
 
 use crate::storage::Part;
 

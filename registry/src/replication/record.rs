@@ -8,8 +8,8 @@
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
-use wharf_cluster::model::RegistryRoles;
 use wharf_files::{Durability, if_exists, write_atomically};
+use wharf_model::RegistryRoles;
 
 use crate::{Cluster, Storage};
 

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use tokio::time::{sleep, timeout};
-use wharf_cluster::model::RegistryRoles;
 use wharf_identity::Connected;
+use wharf_model::RegistryRoles;
 use wharf_proto::v1::ReportReplicaRequest;
 use wharf_standby::registry::Primary;
 

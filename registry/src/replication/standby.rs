@@ -14,9 +14,9 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::Method;
-use wharf_cluster::model::count_writes_before;
 use wharf_image::RegistryOptions;
 use wharf_image::registry::RegistryClient;
+use wharf_model::count_writes_before;
 
 use super::protocol::{Changes, Cursor, PAGE_OBJECTS, Query, REPLICATION_PATH, Request, decode_part};
 use super::{FollowedPrimary, Replication};

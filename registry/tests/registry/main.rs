@@ -14,7 +14,7 @@ mod hostile;
 mod management;
 mod manifests;
 mod member_updates;
-#[path = "../../../crates/image/tests/image/support/registry/mod.rs"]
+#[path = "../../../crates/containers/image/tests/image/support/registry/mod.rs"]
 #[allow(dead_code, reason = "the tests of images own this module")]
 mod mock;
 mod operations;

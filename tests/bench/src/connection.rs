@@ -57,7 +57,7 @@ impl Connection {
                 let request = GetRequest {
                     kind: Kind::Node.into(),
                     names,
-                    level: wharf_cluster::level::Level::NEWEST.0.into(),
+                    level: wharf_model::level::Level::NEWEST.0.into(),
                     ..GetRequest::default()
                 };
                 wharf.get(request).await?.into_inner().objects.len()

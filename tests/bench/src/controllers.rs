@@ -120,7 +120,7 @@ impl Controllers {
                 advertise_address: String::new(),
                 names: Vec::new(),
                 description: None,
-                level: wharf_cluster::level::Level::NEWEST.0.into(),
+                level: wharf_model::level::Level::NEWEST.0.into(),
             };
             join(&address, &token, details, &directory).await.context("a node cannot join")?;
         }
@@ -170,7 +170,7 @@ impl Controllers {
         let objects = client
             .get(GetRequest {
                 kind: kind.into(),
-                level: wharf_cluster::level::Level::NEWEST.0.into(),
+                level: wharf_model::level::Level::NEWEST.0.into(),
                 ..GetRequest::default()
             })
             .await?

@@ -4,21 +4,19 @@
 use crate::report::{Report, Spread, report_times};
 use anyhow::{Context, Result, ensure};
 use std::time::{Duration, Instant};
-use wharf_cluster::{
-    access::Rights,
-    command::{Command, Envelope},
-    ids::Timestamp,
-    level::Level,
-    model::{
-        Condition, Dependency, Mount, MountKind, NetworkDriver, NetworkSpec, NodeDescription, NodeState,
-        Port, PortMode, ServiceSpec, StackSpec, VolumeSpec,
-    },
-    state::State,
-};
 use wharf_controller::{
     access::Requester,
     core::vault::Vault,
     features::plans::{Change, ImageReader, plan_change},
+};
+use wharf_model::{
+    Condition, Dependency, Mount, MountKind, NetworkDriver, NetworkSpec, NodeDescription, NodeState, Port,
+    PortMode, ServiceSpec, StackSpec, VolumeSpec, ids::Timestamp, level::Level,
+};
+use wharf_replicated::{
+    access::Rights,
+    command::{Command, Envelope},
+    state::State,
 };
 
 /// Largest factor between the times for 100 and for 1,000 services.

@@ -63,7 +63,7 @@ pub async fn measure(args: &WatchArgs, dir: &Path, report: &mut Report) -> anyho
             let request = GetRequest {
                 kind: Kind::Node.into(),
                 names,
-                level: wharf_cluster::level::Level::NEWEST.0.into(),
+                level: wharf_model::level::Level::NEWEST.0.into(),
                 ..GetRequest::default()
             };
             let stream = client.watch(request).await?.into_inner();

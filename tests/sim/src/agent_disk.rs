@@ -6,7 +6,7 @@
 use super::rng::Rng;
 use std::collections::BTreeMap;
 use wharf_agent::tasks::task::Status;
-use wharf_cluster::ids::TaskId;
+use wharf_model::ids::TaskId;
 use wharf_proto::v1::{AssignedTask, Generation};
 
 /// Content of the database.

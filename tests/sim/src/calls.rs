@@ -8,9 +8,10 @@ use super::{
     world::World,
 };
 use std::collections::BTreeMap;
-use wharf_cluster::{level::Level, state::Outcome};
 use wharf_codec::{decode_command, encode_command};
 use wharf_controller::raft::{Applied, ProposeError, ReadError, TransferError, leadership::Leadership};
+use wharf_model::level::Level;
+use wharf_replicated::state::Outcome;
 
 /// Time after which a call without a leader fails.
 const CALL_TIMEOUT: Micros = 6 * SECOND;

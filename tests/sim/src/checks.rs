@@ -41,7 +41,7 @@ pub use writers::Writers;
 
 use super::options::Options;
 use std::fmt;
-use wharf_cluster::model::Service;
+use wharf_model::Service;
 
 /// Rule that a run can violate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

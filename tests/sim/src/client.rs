@@ -9,13 +9,15 @@ use super::{
     world::{Event, World, trace},
 };
 use std::collections::VecDeque;
-use wharf_cluster::{
-    command::{Command, Envelope},
+use wharf_codec::encode_command;
+use wharf_model::{
     ids::{RequestId, Timestamp},
     level::Level,
+};
+use wharf_replicated::{
+    command::{Command, Envelope},
     state::Reply,
 };
-use wharf_codec::encode_command;
 
 /// Longest time for one response.
 const RESPONSE_TIMEOUT: Micros = 8 * SECOND;

@@ -21,12 +21,12 @@ use std::{
     collections::{BTreeMap, VecDeque},
     sync::Arc,
 };
-use wharf_cluster::command::Command;
 use wharf_controller::{
     peers::status::PeerStatuses,
     raft::{RaftCore, RaftStatus, RestoreJob, SnapshotInbox, SnapshotJob, Write, leadership::Leadership},
     replica::PublishedState,
 };
+use wharf_replicated::command::Command;
 use wharf_testkit::MemStore;
 
 /// Timer or completed work of a controller.

@@ -15,14 +15,12 @@ use super::{
 };
 use std::collections::BTreeSet;
 use std::time::Duration;
-use wharf_cluster::{
-    handlers::derive_events,
-    ids::TaskId,
-    model::{NodeState, TaskState},
+use wharf_leader::{
     orchestrator::{Limits, Scope, reconcile},
     scheduler::schedule,
-    state::State,
 };
+use wharf_model::{NodeState, TaskState, ids::TaskId};
+use wharf_replicated::{handlers::derive_events, state::State};
 
 /// Number of times that users lift causes. Lifting one can reveal another.
 const MAX_LIFTS: usize = 12;

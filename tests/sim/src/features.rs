@@ -47,17 +47,15 @@ use projects::Project;
 use stacks::Blueprint;
 use std::{collections::BTreeMap, sync::Arc};
 use visitors::{Visitors, has_route};
-use wharf_cluster::{
-    access::Rights,
-    command::{Command, DeploymentStep, SourceChange},
-    ids::Timestamp,
-    level::Level,
-    model::{CanaryVerdict, NotifyTarget},
-    sources::PREVIEW_MARK,
-    state::State,
-};
+use wharf_leader::sources::PREVIEW_MARK;
+use wharf_model::{CanaryVerdict, NotifyTarget, ids::Timestamp, level::Level};
 use wharf_notify::{Reporter, Situation};
 use wharf_proto::v1::Problem;
+use wharf_replicated::{
+    access::Rights,
+    command::{Command, DeploymentStep, SourceChange},
+    state::State,
+};
 
 const PROJECTS: [&str; 2] = ["shop", "blog"];
 /// Seconds without a change after which the cluster rests, and the longest wait for that. Programs may crash

@@ -21,12 +21,6 @@ use std::{
     mem,
     time::Duration,
 };
-use wharf_cluster::{
-    command::Command,
-    ids::{ControllerId, NodeId, Timestamp},
-    orchestrator::Limits,
-    state::State,
-};
 use wharf_controller::{
     base::settings::Timings,
     core::leader_clock::LeaderClock,
@@ -36,6 +30,9 @@ use wharf_controller::{
     },
     replica::Changes,
 };
+use wharf_leader::orchestrator::Limits;
+use wharf_model::ids::{ControllerId, NodeId, Timestamp};
+use wharf_replicated::{command::Command, state::State};
 
 /// Delay before loops that exited start again.
 const RESTART_DELAY: Micros = 200 * MILLI;

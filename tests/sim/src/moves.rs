@@ -10,12 +10,11 @@ use super::{
     world::{Event, World},
 };
 use std::sync::Arc;
-use wharf_cluster::{
-    command::Command,
+use wharf_model::{
+    NodeState, VolumeMove,
     ids::{NodeId, TaskId},
-    model::{NodeState, VolumeMove},
-    state::State,
 };
+use wharf_replicated::{command::Command, state::State};
 
 /// Interval at which a move checks what it waits for.
 const POLL_INTERVAL: Micros = 300 * MILLI;

@@ -6,7 +6,7 @@ use super::{
 };
 use bytes::Bytes;
 use std::collections::BTreeMap;
-use wharf_cluster::state::{Rejection, Reply};
+use wharf_replicated::state::{Rejection, Reply};
 
 /// Machine. Each kind is numbered from 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

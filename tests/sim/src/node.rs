@@ -21,9 +21,9 @@ use wharf_agent::{
         task::{Status, TaskAssignment},
     },
 };
-use wharf_cluster::{
+use wharf_model::{
+    Exit, NodeDescription, TaskState,
     ids::{NodeId, RequestId, TaskId, Timestamp},
-    model::{Exit, NodeDescription, TaskState},
 };
 use wharf_proto::v1::Generation;
 

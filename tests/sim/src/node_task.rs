@@ -13,10 +13,7 @@ use wharf_agent::tasks::{
     next_step::{Observed, ObservedContainer, Step, next_step},
     task::{Status, TaskAssignment},
 };
-use wharf_cluster::{
-    ids::TaskId,
-    model::{DesiredState, TaskState},
-};
+use wharf_model::{DesiredState, TaskState, ids::TaskId};
 
 /// Operation that takes time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,14 +5,12 @@ use std::{
     mem,
     sync::{Arc, Mutex, PoisonError},
 };
-use wharf_cluster::{
-    level::Level,
-    state::{Outcome, State},
-};
 use wharf_controller::{
     raft::{ApplyError, ConfState, MemberChange, SnapshotDecoder, SnapshotEncoder, StateMachine},
     replica::{PublishedState, Replica},
 };
+use wharf_model::level::Level;
+use wharf_replicated::state::{Outcome, State};
 
 /// Recorded action of a replica.
 #[derive(Debug)]

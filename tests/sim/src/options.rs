@@ -7,8 +7,8 @@ use super::{
     time::{MILLI, Micros, SECOND},
 };
 use std::time::Duration;
-use wharf_cluster::level::Level;
 use wharf_controller::base::settings::Timings;
+use wharf_model::level::Level;
 
 /// Maximum errors of clocks in milliseconds. The last one is longer than results of requests are kept.
 const CLOCK_OFFSETS: [u64; 5] = [0, 100, 5_000, 120_000, 1_200_000];

@@ -6,9 +6,9 @@ use super::{
     world::{Event, World, trace},
 };
 use std::fmt;
-use wharf_cluster::level::Level;
 use wharf_codec::decode_command;
 use wharf_controller::raft::{MessageType, message};
+use wharf_model::level::Level;
 
 impl World {
     /// Sends a packet. The simulated network may lose or duplicate it.

@@ -5,7 +5,7 @@ use super::{
     rng::Rng,
     time::{Micros, SECOND},
 };
-use wharf_cluster::model::ContainerSpec;
+use wharf_model::ContainerSpec;
 
 /// First word of the command of a container that completes. The second word of each command is the service's
 /// name.

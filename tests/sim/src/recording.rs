@@ -18,13 +18,13 @@ use std::{
     },
     thread,
 };
-use wharf_cluster::{
+use wharf_codec::{encode_command, encode_snapshot};
+use wharf_model::level::Level;
+use wharf_replicated::{
     command::Envelope,
     event::Event,
-    level::Level,
     state::{Outcome, State},
 };
-use wharf_codec::{encode_command, encode_snapshot};
 
 /// Largest number of hashes in a log, and smallest number of commands between two. Encoding a state takes
 /// much longer than executing a command.

@@ -14,7 +14,7 @@ use std::{
     fmt,
     panic::{AssertUnwindSafe, catch_unwind},
 };
-use wharf_cluster::{command::Command, state::State};
+use wharf_replicated::{command::Command, state::State};
 
 /// Commands that the operator gives at equal intervals during the faults, each chosen for the latest state.
 pub type Script = &'static [fn(&State) -> Command];

@@ -12,10 +12,8 @@ use super::{
     world::World,
 };
 use std::{collections::BTreeMap, time::Duration};
-use wharf_cluster::{
-    command::Command,
-    model::{Mode as ServiceMode, Mount, MountKind, Order, ServiceSpec, StackSpec},
-};
+use wharf_model::{Mode as ServiceMode, Mount, MountKind, Order, ServiceSpec, StackSpec};
+use wharf_replicated::command::Command;
 
 /// Creates a cluster of three controllers and `node_count` nodes without faults. It runs a service with two
 /// tasks per node.

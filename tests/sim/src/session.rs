@@ -17,7 +17,7 @@ use assignment::AssignmentChange;
 use prost::Message as _;
 use std::collections::VecDeque;
 use wharf_agent::controllers::session::order::Position;
-use wharf_cluster::ids::NodeId;
+use wharf_model::ids::NodeId;
 use wharf_proto::v1::{
     AgentMessage, ControllerMessage, Generation, Heartbeat, Hello, NetworkNewsFollowed, TaskReports, Welcome,
     agent_message, controller_message::Message,

@@ -14,12 +14,9 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
-use wharf_cluster::{
-    command::Command,
-    ids::RequestId,
-    model::{NodeDescription, Platform},
-};
 use wharf_controller::raft::bootstrap;
+use wharf_model::{NodeDescription, Platform, ids::RequestId};
+use wharf_replicated::command::Command;
 use wharf_testkit::MemStore;
 
 /// Raft id of the first controller.

@@ -11,8 +11,8 @@ use super::{
     world::{Event, World, trace},
 };
 use std::{collections::VecDeque, mem, ops::RangeInclusive, time::Duration};
-use wharf_cluster::ids::NodeId;
 use wharf_identity::TcpState;
+use wharf_model::ids::NodeId;
 
 /// Shortest interval at which waiting frames are sent again.
 const RETRY_INTERVAL: Micros = 200 * MILLI;

@@ -1,6 +1,6 @@
 //! Simulated time: the exact time of the simulation, and the inexact clocks of each machine.
 
-use wharf_cluster::ids::Timestamp;
+use wharf_model::ids::Timestamp;
 
 /// Time since the start of the simulation, or a duration, in microseconds.
 pub type Micros = u64;

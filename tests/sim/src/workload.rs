@@ -5,16 +5,13 @@ mod priorities;
 
 use super::{checks::Swaps, rng::Rng, world::World};
 use std::collections::BTreeMap;
-use wharf_cluster::{
-    command::Command,
-    handlers::derive_events,
+use wharf_model::{
+    Availability, FailureAction, Mode, Mount, MountKind, Order, Overlap, Port, Preference, RestartCondition,
+    RestartPolicy, Schedule, ServiceName, ServiceSpec, StackSpec, Strategy, Submounts, TaskState,
+    UpdateConfig, VolumeSpec,
     ids::{ControllerId, Millis, NodeId, TaskId},
-    model::{
-        Availability, FailureAction, Mode, Mount, MountKind, Order, Overlap, Port, Preference,
-        RestartCondition, RestartPolicy, Schedule, ServiceName, ServiceSpec, StackSpec, Strategy, Submounts,
-        TaskState, UpdateConfig, VolumeSpec,
-    },
 };
+use wharf_replicated::{command::Command, handlers::derive_events};
 
 /// Operation of a client. The last four kinds come only from the client that operates the cluster.
 #[derive(Clone, Debug)]

@@ -18,7 +18,7 @@ use super::{
     trace::{Trace, TraceMode},
 };
 use std::{collections::BTreeMap, time::Instant};
-use wharf_cluster::ids::TaskId;
+use wharf_model::ids::TaskId;
 
 /// Event of the simulation.
 #[derive(Debug)]

@@ -1,18 +1,18 @@
 //! Runs the examples in the documentation of `wharf-client`, on the cluster of a test in `client.rs`.
 
-#[path = "../../../crates/client/examples/calls/connect.rs"]
+#[path = "../../../crates/clients/client/examples/calls/connect.rs"]
 mod connect;
-#[path = "../../../crates/client/examples/calls/deploy.rs"]
+#[path = "../../../crates/clients/client/examples/calls/deploy.rs"]
 mod deploy;
-#[path = "../../../crates/client/examples/calls/errors.rs"]
+#[path = "../../../crates/clients/client/examples/calls/errors.rs"]
 mod errors;
-#[path = "../../../crates/client/examples/calls/exec.rs"]
+#[path = "../../../crates/clients/client/examples/calls/exec.rs"]
 mod exec;
-#[path = "../../../crates/client/examples/calls/list.rs"]
+#[path = "../../../crates/clients/client/examples/calls/list.rs"]
 mod list;
-#[path = "../../../crates/client/examples/calls/watch.rs"]
+#[path = "../../../crates/clients/client/examples/calls/watch.rs"]
 mod watch;
-#[path = "../../../crates/client/examples/calls/write.rs"]
+#[path = "../../../crates/clients/client/examples/calls/write.rs"]
 mod write;
 
 use std::{error::Error, path::PathBuf, time::Duration};

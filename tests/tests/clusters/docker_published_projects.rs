@@ -6,7 +6,7 @@ use serde_json::Value;
 use std::path::Path;
 use wharf_tests::{Cluster, Options, import_busybox};
 
-/// Names of files in `crates/compose/tests/good` with several services.
+/// Names of files in `crates/clients/compose/tests/good` with several services.
 const PROJECTS: [&str; 14] = [
     "airflow",
     "elk",

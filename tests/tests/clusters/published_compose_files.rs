@@ -5,7 +5,7 @@ use serde_json::{Map, Value, json};
 use std::{collections::BTreeSet, fs, path::Path};
 use wharf_tests::{Cluster, Options, import_busybox};
 
-/// Names of the files in `crates/compose/tests/good`.
+/// Names of the files in `crates/clients/compose/tests/good`.
 const COMPOSE_FILES: [&str; 24] = [
     "airflow",
     "build",
@@ -71,7 +71,7 @@ fn published_compose_files_run() {
 /// Copies the Compose files to a new directory, and creates the secrets that they use.
 pub(super) fn copy_files(directory: &Path) {
     fs::create_dir(directory).expect("create a directory");
-    let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/compose/tests/good");
+    let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/clients/compose/tests/good");
     for entry in fs::read_dir(fixtures)
         .expect("list the Compose files")
         .flatten()

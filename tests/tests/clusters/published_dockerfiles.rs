@@ -8,7 +8,7 @@ use std::{
 };
 use wharf_tests::{Cluster, Options, busybox_rootfs};
 
-/// Dockerfiles in `crates/build/tests/corpus`, each with the output of its image. The output is empty for
+/// Dockerfiles in `crates/containers/build/tests/corpus`, each with the output of its image. The output is empty for
 /// images without a shell, which are only built. One Dockerfile is missing here, because it downloads files
 /// from the internet.
 const DOCKERFILES: [(&str, &str); 28] = [
@@ -156,8 +156,10 @@ fn published_dockerfiles_build_and_run() {
     }
     for (name, expected_output) in DOCKERFILES {
         let image = format!("{registry}/{name}:1");
-        let dockerfile =
-            format!("{}/../crates/build/tests/corpus/{name}.Dockerfile", env!("CARGO_MANIFEST_DIR"));
+        let dockerfile = format!(
+            "{}/../crates/containers/build/tests/corpus/{name}.Dockerfile",
+            env!("CARGO_MANIFEST_DIR")
+        );
         cluster.run_ok(&[
             "image",
             "build",

@@ -1,5 +1,5 @@
 //! Follows the advice of the refusals that depend on more than the replicated state: on agents, on keys or on
-//! a repository. `crates/cluster/tests/behaviour/refusal_advice.rs` has those of the state machine.
+//! a repository. `crates/cluster/leader/tests/behaviour/refusal_advice.rs` has those of the state machine.
 
 use std::{fs, process::Command};
 

@@ -13,7 +13,7 @@ use wharf_proto::cluster::{
 };
 
 /// Log entries that an older version encoded, one per line in hexadecimal.
-const LOG: &str = include_str!("../../../crates/codec/tests/fixtures/level1/log.txt");
+const LOG: &str = include_str!("../../../crates/cluster/codec/tests/fixtures/level1/log.txt");
 
 /// Decodes the bytes. Decoded commands and snapshots must stay the same when they are encoded and decoded
 /// again. `Level::NEWEST` means that the decoder accepts all feature levels.

@@ -35,5 +35,9 @@ fn input(file: &str) -> LoadInput {
 
 /// Returns the valid and invalid files of the loader's own tests.
 pub fn seeds() -> Vec<Vec<u8>> {
-    [crate::read_files("crates/compose/tests/good"), crate::read_files("crates/compose/tests/bad")].concat()
+    [
+        crate::read_files("crates/clients/compose/tests/good"),
+        crate::read_files("crates/clients/compose/tests/bad"),
+    ]
+    .concat()
 }

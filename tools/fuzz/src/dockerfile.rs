@@ -34,7 +34,7 @@ pub fn check(data: &[u8]) {
 
 /// Returns the first inputs, which the fuzzer modifies: published Dockerfiles and an ignore file.
 pub fn seeds() -> Vec<Vec<u8>> {
-    let mut seeds = crate::read_files("crates/build/tests/corpus");
+    let mut seeds = crate::read_files("crates/containers/build/tests/corpus");
     seeds.push(b"*\n!src/**/*.rs\n[a-z]?.txt\n# comment\n".to_vec());
     seeds
 }

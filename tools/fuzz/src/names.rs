@@ -2,8 +2,8 @@
 
 use std::str::{self, FromStr};
 
-use wharf_cluster::versions::VersionRange;
 use wharf_image::{Digest, ImageName, Platform};
+use wharf_model::versions::VersionRange;
 
 /// Parses the text as an image name, as a digest and as a platform. A valid value must stay the same when it
 /// is written, in short or long form, and parsed again.

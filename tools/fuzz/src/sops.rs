@@ -5,7 +5,7 @@ use std::path::Path;
 use wharf_compose::{LoadInput, convert, load};
 use wharf_sops::{EncryptedFile, Identity, unlock};
 
-const KEY: &str = include_str!("../../../crates/compose/tests/sops/key.txt");
+const KEY: &str = include_str!("../../../crates/clients/compose/tests/sops/key.txt");
 
 /// Decrypts the bytes as a secret and as an env file. Nothing may panic, and no message may contain a value
 /// of the seeds.
@@ -30,5 +30,5 @@ pub fn check(data: &[u8]) {
 
 /// Returns the files of the loader's own tests.
 pub fn seeds() -> Vec<Vec<u8>> {
-    crate::read_files("crates/compose/tests/sops")
+    crate::read_files("crates/clients/compose/tests/sops")
 }

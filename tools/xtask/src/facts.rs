@@ -272,7 +272,7 @@ mod tests {
         assert!(is_checked("ctl/src/commands/network.rs"));
         for path in [
             "proto/src/stored_texts.rs",
-            "crates/cluster/src/replay/joint_rollback.rs",
+            "crates/cluster/replicated/src/replay/joint_rollback.rs",
             "agent/src/spec/tests.rs",
             "tests/src/cluster.rs",
             "tools/xtask/src/links.rs",

@@ -19,7 +19,7 @@ const LAYERED_CRATES: [&str; 6] =
 const ACYCLIC_MODULES: [(&str, &str); 8] = [
     ("agent/src", "network"),
     ("agent/src", "worker"),
-    ("crates/machines/src", "add"),
+    ("crates/clients/machines/src", "add"),
     ("ctl/src", "commands/adopt"),
     ("ctl/src", "commands/compose"),
     ("ctl/src", "steps/images"),

@@ -15,12 +15,12 @@ const PLACES: [&str; 10] = [
     "controller/src/leader.rs",
     "controller/src/leader/members.rs",
     "controller/src/replica.rs",
-    "crates/cluster/src/handlers/rules.rs",
-    "crates/cluster/src/level",
-    "crates/cluster/src/migrate.rs",
-    "crates/cluster/src/model/levels.rs",
-    "crates/cluster/src/replay/",
-    "crates/codec/",
+    "crates/cluster/replicated/src/handlers/rules.rs",
+    "crates/cluster/model/src/level",
+    "crates/cluster/replicated/src/migrate.rs",
+    "crates/cluster/model/src/model/levels.rs",
+    "crates/cluster/replicated/src/replay/",
+    "crates/cluster/codec/",
 ];
 /// Constants of the type `Level` of `tracing`.
 const LOG_LEVELS: [&str; 5] = ["DEBUG", "ERROR", "INFO", "TRACE", "WARN"];
@@ -102,7 +102,7 @@ mod tests {
     fn comparisons_of_the_feature_level_are_counted() {
         for code in [
             "if state.level() >= Level::ROUTES {}",
-            "level\n    < wharf_cluster::level::Level::ROUTES",
+            "level\n    < wharf_model::level::Level::ROUTES",
             "(Level::ROUTES <= level)",
             "if needed > core.published.state().level() {}",
             "controller.cluster_level == 9",
@@ -123,8 +123,12 @@ mod tests {
 
     #[test]
     fn only_the_common_path_is_checked() {
-        assert!(is_checked("crates/cluster/src/handlers/tasks.rs"));
-        for path in ["crates/cluster/src/replay/tasks.rs", "crates/cluster/src/level.rs", "tests/src/a.rs"] {
+        assert!(is_checked("crates/cluster/replicated/src/handlers/tasks.rs"));
+        for path in [
+            "crates/cluster/replicated/src/replay/tasks.rs",
+            "crates/cluster/model/src/level.rs",
+            "tests/src/a.rs",
+        ] {
             assert!(!is_checked(path), "{path}");
         }
     }

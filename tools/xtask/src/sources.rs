@@ -77,7 +77,7 @@ fn find_ignored_tests(metadata: &Metadata) -> Result<Vec<String>> {
 
 /// Returns the number of the first line of a code block in the documentation, unless it is marked as text.
 /// `cargo test` would compile each such block as a program, and needs minutes for all crates. `example!` in
-/// `crates/client/src/lib.rs` shows how to include an example that a test runs.
+/// `crates/clients/client/src/lib.rs` shows how to include an example that a test runs.
 fn find_code_example(text: &str) -> Option<usize> {
     let lines = text.lines().map(str::trim_start);
     let comments = lines.zip(1..).filter(|(line, _)| line.starts_with("///") || line.starts_with("//!"));

@@ -15,7 +15,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 use tonic::transport::Channel;
-use wharf_cluster::ids::TaskId;
+use wharf_model::ids::TaskId;
 use wharf_proto::v1::agent_api_client::AgentApiClient;
 use wharf_proto::v1::{
     AgentMessage, DirectoryConflicts, Generation, HeldDeletedVolume, HeldDeletedVolumes, Hello,
@@ -96,7 +96,7 @@ impl Session {
             volumes: Some(VolumesHeld { directories: remembered, ..held }),
             takes_peer_changes: true,
             takes_packed_lists: true,
-            level: wharf_cluster::level::Level::NEWEST.0.into(),
+            level: wharf_model::level::Level::NEWEST.0.into(),
         };
         let mut exchange = Exchange::open(&mut client, hello, &self.reports).await?;
         *was_connected = true;

@@ -276,7 +276,7 @@ mod tests {
     use prost::{Message as _, bytes::Bytes};
     use std::ops::Range;
     use tonic_prost::ProstDecoder;
-    use wharf_cluster::ids::TaskId;
+    use wharf_model::ids::TaskId;
     use wharf_proto::network_packing::{TaskChanges, pack};
 
     /// Returns a session in which these updates have arrived.

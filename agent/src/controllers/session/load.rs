@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use futures::future::OptionFuture;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{MissedTickBehavior, interval, sleep};
-use wharf_cluster::ids::ServiceId;
+use wharf_model::ids::ServiceId;
 use wharf_proto::v1::{AgentMessage, LoadQuery, LoadReport, ServiceTraffic, TaskLoad, agent_message};
 use wharf_routes::control::Demand;
 

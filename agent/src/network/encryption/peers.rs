@@ -117,7 +117,7 @@ fn choose_endpoint(peer: &Peer, key: Key, current: &KernelPeers) -> SocketAddrV4
 mod tests {
     use super::*;
     use crate::network::wireguard::Keys;
-    use wharf_cluster::peer_paths::PeerPath;
+    use wharf_replicated::peer_paths::PeerPath;
 
     fn key(number: u8) -> Key {
         Key([number; 32])

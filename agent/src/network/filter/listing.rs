@@ -40,7 +40,7 @@ mod tests {
     use super::super::tests::run_in_own_network;
     use super::*;
     use crate::network::rules::{Change, Key};
-    use wharf_cluster::model::Protocol;
+    use wharf_model::Protocol;
 
     #[test]
     fn a_listing_is_read_again_only_after_a_change_by_another_program() {

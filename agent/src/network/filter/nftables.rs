@@ -11,7 +11,7 @@ use std::net::IpAddr;
 use nix::errno::Errno;
 use parking_lot::Mutex;
 use rtnetlink::packet_core::{NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_EXCL};
-use wharf_cluster::model::Protocol;
+use wharf_model::Protocol;
 
 use crate::network::address::Cidr;
 use crate::network::netfilter::{

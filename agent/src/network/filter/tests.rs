@@ -6,8 +6,10 @@ use std::time::Instant;
 
 use futures::FutureExt;
 use nix::sched::unshare;
-use wharf_cluster::ids::{NodeId, TaskId};
-use wharf_cluster::model::{AllowedSources, SourceRule};
+use wharf_model::{
+    AllowedSources, SourceRule,
+    ids::{NodeId, TaskId},
+};
 use wharf_proto::v1::NetworkNews;
 
 use super::*;

@@ -19,8 +19,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use wharf_cluster::model::ClosedPorts;
 use wharf_files::{Durability, write_atomically};
+use wharf_model::ClosedPorts;
 
 use super::iptables::{Backend, Iptables};
 use super::jumps::Listing;

@@ -9,7 +9,7 @@ use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use tokio::net::UdpSocket;
-use wharf_cluster::ids::NodeId;
+use wharf_model::ids::NodeId;
 
 use super::ping::{IP_HEADER, build_request, calculate_checksum, open_socket, wait_for_replies};
 use crate::network::netlink::derive_mac_address;

@@ -7,7 +7,7 @@ use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::net::{Ipv4Addr, SocketAddr};
 
-use wharf_cluster::model::Protocol;
+use wharf_model::Protocol;
 
 use super::{DNS_PORT, NodePort, OWN_DNS_PORT, Socket, protocol_name};
 

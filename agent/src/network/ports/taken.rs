@@ -62,7 +62,7 @@ impl TakenPorts {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use wharf_cluster::model::Protocol;
+    use wharf_model::Protocol;
 
     #[test]
     fn a_program_keeps_its_port_while_it_restarts() {

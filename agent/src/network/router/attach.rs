@@ -10,7 +10,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout, timeout_at};
-use wharf_cluster::ids::TaskId;
+use wharf_model::ids::TaskId;
 
 use super::{LINK_PREFIX, Router};
 use crate::network::mtu::calculate_container_mtu;

@@ -12,8 +12,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use wharf_cluster::ids::TaskId;
-use wharf_cluster::model::AllowedSources;
+use wharf_model::{AllowedSources, ids::TaskId};
 
 use super::attach::allow_ports_on_localhost;
 use super::{LINK_PREFIX, Router};

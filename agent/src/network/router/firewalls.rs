@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
-use wharf_cluster::model::AllowedSources;
+use wharf_model::AllowedSources;
 
 use super::Router;
 use super::damage::Part;

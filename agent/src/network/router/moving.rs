@@ -14,7 +14,7 @@ use std::process::Output;
 use async_trait::async_trait;
 use futures::{StreamExt, stream};
 use tokio::process::Command;
-use wharf_cluster::ids::TaskId;
+use wharf_model::ids::TaskId;
 
 use super::Router;
 use crate::network::address::both_addresses;

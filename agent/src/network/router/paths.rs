@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tokio::time::{MissedTickBehavior, interval_at};
-use wharf_cluster::ids::NodeId;
+use wharf_model::ids::NodeId;
 
 use super::Router;
 use super::ticks::find_next_tick;

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use tokio::sync::OnceCell;
-use wharf_cluster::ids::NodeId;
+use wharf_model::ids::NodeId;
 use wharf_proto::v1::NetworkNews;
 
 use super::ticks::wait_for_tick;

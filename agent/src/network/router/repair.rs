@@ -11,7 +11,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, RwLock};
 use tokio::time::{Instant, sleep};
-use wharf_cluster::ids::TaskId;
+use wharf_model::ids::TaskId;
 
 use super::damage::Part;
 use super::ticks::wait_for_tick;

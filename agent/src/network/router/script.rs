@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::fmt::{self, Write as _};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use wharf_cluster::ids::TaskId;
+use wharf_model::ids::TaskId;
 
 use super::view_file::ViewFile;
 use super::{LINK_PREFIX, RouterOptions, choose_subnet, find_underlay_mtu, link_group};

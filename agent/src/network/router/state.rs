@@ -21,8 +21,10 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 
 use imbl::OrdMap;
-use wharf_cluster::ids::{NodeId, TaskId};
-use wharf_cluster::model::{INGRESS_NETWORK, Subnet};
+use wharf_model::{
+    INGRESS_NETWORK, Subnet,
+    ids::{NodeId, TaskId},
+};
 use wharf_proto::v1::NetworkNews;
 
 use crate::network::address::AddressPool;

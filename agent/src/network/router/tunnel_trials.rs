@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
-use wharf_cluster::ids::NodeId;
+use wharf_model::ids::NodeId;
 
 use super::Router;
 use super::ticks::wait_for_tick;

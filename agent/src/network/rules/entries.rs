@@ -7,8 +7,7 @@
 use std::fmt::{self, Display, Formatter};
 use std::net::IpAddr;
 
-use wharf_cluster::ids::ServiceId;
-use wharf_cluster::model::{PortRange, Protocol};
+use wharf_model::{PortRange, Protocol, ids::ServiceId};
 
 use crate::network::address::Cidr;
 use crate::network::netlink::format_mac_address;

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use wharf_cluster::model::{AddressRange, Protocol};
+use wharf_model::{AddressRange, Protocol};
 
 use super::entries::{Field, Key, Value};
 use super::needs::{Inputs, Need};

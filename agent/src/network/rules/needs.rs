@@ -15,9 +15,11 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use imbl::OrdMap;
-use wharf_cluster::ids::{NodeId, ServiceId, TaskId};
-use wharf_cluster::model::{INGRESS_NETWORK, Protocol, Subnet};
-use wharf_cluster::peer_paths::PeerPath;
+use wharf_model::{
+    INGRESS_NETWORK, Protocol, Subnet,
+    ids::{NodeId, ServiceId, TaskId},
+};
+use wharf_replicated::peer_paths::PeerPath;
 
 use super::entries::{Chain, Entrance, Field, Key, Value};
 use super::successors::Redirect;

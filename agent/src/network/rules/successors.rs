@@ -11,8 +11,10 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use imbl::OrdMap;
-use wharf_cluster::ids::{ServiceId, TaskId};
-use wharf_cluster::model::INGRESS_NETWORK;
+use wharf_model::{
+    INGRESS_NETWORK,
+    ids::{ServiceId, TaskId},
+};
 
 use super::entries::{Field, Key, Value};
 use super::needs::Need;

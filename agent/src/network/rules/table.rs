@@ -9,7 +9,7 @@
 //! | `published_ports` to `output` | destination NAT for virtual IPs, published ports and DNS |
 //! | `within_cluster` to `udp_from_node` | source NAT |
 
-use wharf_cluster::access::{MetadataService, list_metadata_services};
+use wharf_replicated::access::{MetadataService, list_metadata_services};
 
 use super::{BridgeConfig, GUARD_CHAIN, HAIRPIN_MARK, REACHED_SET, TARGETS_MAP, VXLAN_PORT};
 use crate::network::address::{DOCKER_DNS_ADDRESS, IPV6_NETWORK, ipv6_of};

@@ -1,7 +1,9 @@
 //! Tests of the planned changes. `filter/tests.rs` checks what the kernel makes of them.
 
-use wharf_cluster::ids::{NodeId, ServiceId, TaskId};
-use wharf_cluster::model::INGRESS_NETWORK;
+use wharf_model::{
+    INGRESS_NETWORK,
+    ids::{NodeId, ServiceId, TaskId},
+};
 use wharf_proto::v1::{self, NetworkNews};
 
 use super::*;
@@ -273,7 +275,7 @@ fn each_metadata_service_has_a_rule() {
         BridgeConfig { name: "t".to_owned(), subnet, dns_port: 53, group: 8, guarded_ports: Vec::new() };
     let script = rules.render(&bridge, ByteOrder::Correct);
     let count = script.lines().filter(|line| line.contains("saddr @no_metadata")).count();
-    assert_eq!(count, wharf_cluster::access::list_metadata_services().count());
+    assert_eq!(count, wharf_replicated::access::list_metadata_services().count());
     for rule in [
         "ip daddr 169.254.0.0/16 ip saddr @no_metadata drop",
         "ip daddr 100.100.100.200 ip saddr @no_metadata drop",

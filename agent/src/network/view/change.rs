@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 use serde::{Deserialize, Serialize};
-use wharf_cluster::ids::{NodeId, ServiceId, TaskId};
+use wharf_model::ids::{NodeId, ServiceId, TaskId};
 
 use super::{ClusterView, NodeNetwork, PeerNode, Service, TaskEndpoint};
 use crate::network::path_fault::{Path, PathFault};

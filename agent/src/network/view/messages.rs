@@ -1,11 +1,13 @@
 //! Converts the controllers' messages about networks, services and tasks to the entries of the view, which is
 //! this node's copy of what it needs to know about the cluster. A *peer* is another node in a network.
 
-use wharf_cluster::ids::{NodeId, ServiceId, TaskId};
-use wharf_cluster::keywords::Keyword;
-use wharf_cluster::model::Protocol;
-use wharf_cluster::peer_paths::PeerPath;
+use wharf_model::{
+    Protocol,
+    ids::{NodeId, ServiceId, TaskId},
+    keywords::Keyword,
+};
 use wharf_proto::{convert::parse_effective_sources, v1};
+use wharf_replicated::peer_paths::PeerPath;
 use wharf_routes::control::CanaryShare;
 
 use super::{CniNetwork, NodeNetwork, PeerNode, Service, ServiceNetwork, TaskEndpoint};

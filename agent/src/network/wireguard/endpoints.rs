@@ -15,7 +15,7 @@ use std::net::{Ipv6Addr, SocketAddrV4};
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use wharf_cluster::peer_paths::PeerPath;
+use wharf_replicated::peer_paths::PeerPath;
 
 use super::Peer;
 use super::batch::Batch;

@@ -26,7 +26,7 @@ use boringtun::noise::{HandshakeInit, Packet, Tunn, TunnResult};
 use boringtun::x25519::{PublicKey, StaticSecret};
 use ring::error::Unspecified;
 use ring::rand::{SecureRandom, SystemRandom};
-use wharf_cluster::peer_paths::PeerPath;
+use wharf_replicated::peer_paths::PeerPath;
 
 use super::batch::Batch;
 use super::endpoints::{Endpoints, NO_TAG, PathConditions, TAG_BYTES, Tag, derive_tag};

@@ -11,7 +11,7 @@
 
 use std::time::Duration;
 
-use wharf_cluster::model::{ContainerHealth as Health, HealthCheck};
+use wharf_model::{ContainerHealth as Health, HealthCheck};
 
 /// Shortest and longest delay of an *early check*: an additional check that notices sooner that a starting
 /// container has become healthy.
@@ -121,8 +121,7 @@ impl HealthTracker {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use wharf_cluster::ids::Millis;
-    use wharf_cluster::model::HealthTest;
+    use wharf_model::{HealthTest, ids::Millis};
 
     /// Creates a health check. Times are in milliseconds.
     fn check(start_period: u64) -> HealthCheck {

@@ -14,8 +14,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, bail};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Response, Status};
-use wharf_cluster::csi::is_reachable;
-use wharf_cluster::model::{CsiRole, CsiSharing, CsiSpec, Topology};
+use wharf_model::{CsiRole, CsiSharing, CsiSpec, Topology};
 use wharf_proto::csi::controller_client::ControllerClient;
 use wharf_proto::csi::identity_client::IdentityClient;
 use wharf_proto::csi::node_client::NodeClient;
@@ -24,6 +23,7 @@ use wharf_proto::v1::csi_call::Action;
 use wharf_proto::v1::{
     CsiCall, CsiCreateSnapshot, CsiCreateVolume, CsiMount, CsiPlugin, CsiReply, CsiTopology,
 };
+use wharf_replicated::csi::is_reachable;
 
 /// Timeout of a call that changes something. After it, the plugin continues its work, and a retry receives
 /// the result.

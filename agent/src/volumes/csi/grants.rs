@@ -10,7 +10,7 @@ use std::io;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
-use wharf_cluster::ids::TaskId;
+use wharf_model::ids::TaskId;
 
 /// Mount point of a volume, and the tasks that may use it. Later versions of the agent must be able to read
 /// this format.

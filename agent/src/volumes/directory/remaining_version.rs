@@ -7,7 +7,7 @@
 
 use std::path::Path;
 
-use wharf_cluster::model::DirectoryMount;
+use wharf_model::DirectoryMount;
 
 /// Returns whether `inner` mounts the same directory as `outer`, or a path below it.
 fn covers(outer: &DirectoryMount, inner: &DirectoryMount) -> bool {

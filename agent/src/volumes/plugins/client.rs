@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use thiserror::Error;
-use wharf_cluster::model::PluginScope;
+use wharf_model::PluginScope;
 use wharf_runtime::api::reports_full_disk;
 
 const MEDIA_TYPE: &str = "application/vnd.docker.plugins.v1.2+json";

@@ -10,7 +10,7 @@ use anyhow::{Context, Result, bail};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
 use rustls::{ClientConfig, RootCertStore};
 use serde_json::Value;
-use wharf_cluster::model::{LOCAL_DRIVER, PluginScope};
+use wharf_model::{LOCAL_DRIVER, PluginScope};
 use wharf_tls::http::prepare_client;
 
 use super::client::{Plugin, PluginError, find_field};

@@ -10,8 +10,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use wharf_cluster::backup::{RESTORE_SNAPSHOT_DAYS, RESTORE_SNAPSHOTS};
 use wharf_proto::v1::SavedCopy;
+use wharf_replicated::backup::{RESTORE_SNAPSHOT_DAYS, RESTORE_SNAPSHOTS};
 
 use super::content::count_bytes;
 use super::roles::Role;

@@ -18,8 +18,8 @@ use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
 use rustix::fs::{CWD, FallocateFlags, fallocate, renameat};
-use wharf_cluster::model::DataId;
 use wharf_files::if_exists;
+use wharf_model::DataId;
 use wharf_proto::convert::check_snapshot_name;
 use wharf_proto::v1::StoredPoint;
 

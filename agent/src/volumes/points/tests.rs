@@ -24,7 +24,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use tokio_util::sync::CancellationToken;
-use wharf_cluster::model::DataId;
+use wharf_model::DataId;
 use wharf_proto::v1::StoredPoint;
 
 use super::content::TICK;

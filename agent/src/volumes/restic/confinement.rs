@@ -21,10 +21,10 @@ use nix::unistd::{Uid, User, chdir, pivot_root};
 use rustix::fs::{CWD, FileType, fstat, statvfs};
 use rustix::mount::{MoveMountFlags, OpenTreeFlags, move_mount, open_tree};
 use tokio::process::Command;
-use wharf_cluster::backup::Repository;
 use wharf_files::if_exists;
 use wharf_files::mount_table::read_mounts;
 use wharf_image::rootfs::mounts::make_mounts_read_only;
+use wharf_replicated::backup::Repository;
 use wharf_runtime::namespace_thread::run_on_new_thread;
 
 /// Programs, libraries, devices, and the settings for host names and TLS. Each system has only some of them.

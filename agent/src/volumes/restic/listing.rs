@@ -10,8 +10,8 @@ use std::path::PathBuf;
 
 use parking_lot::Mutex;
 use tokio::time::timeout;
-use wharf_cluster::backup::Repository;
 use wharf_proto::v1::OpenRepository;
+use wharf_replicated::backup::Repository;
 
 use super::process::DIRECTORY_TIMEOUT;
 

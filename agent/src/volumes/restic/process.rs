@@ -11,8 +11,8 @@ use std::time::Duration;
 use anyhow::{Result, anyhow, bail};
 use nix::sys::signal::Signal;
 use tokio::process::Command;
-use wharf_cluster::backup::{Repository, explain_restic_error, reports_missing_repository};
 use wharf_proto::v1::OpenRepository;
+use wharf_replicated::backup::{Repository, explain_restic_error, reports_missing_repository};
 use wharf_units::{MAX_TEXT_BYTES, read_text};
 
 use super::INCOMPLETE;

@@ -10,9 +10,9 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
 use serde::Deserialize;
-use wharf_cluster::backup::REGISTRY_TAG;
 use wharf_files::if_exists;
 use wharf_proto::v1::UploadBackup;
+use wharf_replicated::backup::REGISTRY_TAG;
 
 use super::process::ResticError;
 use super::{BY_HAND_TAG, INCOMPLETE, LOCK_WAIT, Restic, SHORT_LOCK_WAIT, find_backup_id, format_host_name};

@@ -10,7 +10,7 @@ use nix::unistd::Pid;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::{Child, ChildStderr, Command};
 use tokio::time::{Instant, sleep, timeout};
-use wharf_cluster::backup::retries_missing_bucket;
+use wharf_replicated::backup::retries_missing_bucket;
 
 use crate::volumes::progress::{Progress, Work};
 

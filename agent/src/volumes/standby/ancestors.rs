@@ -1,5 +1,5 @@
 //! Records from which *rounds* (snapshots for the standby) the data of a volume descends. The rules are
-//! in `wharf_cluster::standby`.
+//! in `wharf_leader::standby`.
 //!
 //! ```text
 //! STORE/live/.ancestors-NAME   while the volume is in a unit, so that rounds and promotions take it along
@@ -15,8 +15,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::Result;
-use wharf_cluster::model::fencing::MAX_ANCESTORS;
 use wharf_files::{Durability, if_exists, run_blocking, write_atomically};
+use wharf_model::fencing::MAX_ANCESTORS;
 use wharf_standby::{Lineage, add_ancestors, name_round};
 
 use super::placement::Placement;

@@ -1,5 +1,5 @@
 //! Renews the lease of a writer at a third node, its *arbiter*, so that the tasks outlive the loss of both
-//! the standby and the leader. This file has both sides; the rules are in `wharf_cluster::standby`.
+//! the standby and the leader. This file has both sides; the rules are in `wharf_leader::standby`.
 //!
 //! The writer sends `Ask`, and gets `Done`. An arbiter that refuses closes the link.
 
@@ -10,8 +10,7 @@ use std::sync::Arc;
 use anyhow::{Context, Result};
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
-use wharf_cluster::ids::NodeId;
-use wharf_cluster::model::StandbyOrder;
+use wharf_model::{StandbyOrder, ids::NodeId};
 use wharf_proto::v1::standby_frame::Frame;
 use wharf_proto::v1::{self, StandbyReport};
 use wharf_runtime::lease::read_clock;

@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use tokio::time::{Instant, sleep};
-use wharf_cluster::ids::NodeId;
 use wharf_files::run_blocking;
+use wharf_model::ids::NodeId;
 use wharf_proto::v1::standby_frame::Frame;
 use wharf_proto::v1::{StandbyComparison, StandbyDigest};
 

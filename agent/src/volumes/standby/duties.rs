@@ -10,9 +10,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
-use wharf_cluster::ids::TaskId;
-use wharf_cluster::model::StandbyPhase;
 use wharf_files::run_blocking;
+use wharf_model::{StandbyPhase, ids::TaskId};
 use wharf_standby::{DiskStep, Event, Fact, Observed, Pass, Record, Step, StoreState};
 
 use super::placement::{Placement, TreeCopy, find_unit};

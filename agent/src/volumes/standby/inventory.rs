@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use tokio::time::timeout;
-use wharf_cluster::model::{CopyRole, VolumeCopy, find_former_epoch};
 use wharf_files::run_blocking;
+use wharf_model::{CopyRole, VolumeCopy, find_former_epoch};
 use wharf_proto::v1::neighbour_api_client::NeighbourApiClient;
 use wharf_proto::v1::{CopyReport, CopyReports, SyncStandbysRequest};
 

@@ -19,8 +19,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use tokio::time::{sleep, timeout};
-use wharf_cluster::ids::{NodeId, Timestamp};
-use wharf_cluster::model::{StandbyOrder, fencing::Leftover};
+use wharf_model::{
+    StandbyOrder,
+    fencing::Leftover,
+    ids::{NodeId, Timestamp},
+};
 use wharf_proto::v1::neighbour_api_client::NeighbourApiClient;
 use wharf_proto::v1::{self, SyncStandbysRequest, SyncStandbysResponse};
 use wharf_runtime::lease::read_clock;

@@ -30,8 +30,8 @@ use anyhow::{Context, Result, bail, ensure};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, ChildStdin};
 use tokio::time::timeout;
-use wharf_cluster::ids::NodeId;
 use wharf_files::run_blocking;
+use wharf_model::ids::NodeId;
 use wharf_proto::v1::standby_frame::Frame;
 use wharf_runtime::lease::read_clock;
 use wharf_standby::{Arrival, Release};
@@ -236,7 +236,7 @@ async fn feed_receiver(mut stdin: ChildStdin, name: &str, link: &mut NodeLink) -
 
 #[cfg(test)]
 mod tests {
-    use wharf_cluster::model::{StandbyOrder, fencing::Leftover};
+    use wharf_model::{StandbyOrder, fencing::Leftover};
 
     use super::*;
 

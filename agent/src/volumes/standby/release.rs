@@ -98,8 +98,7 @@ impl Standbys {
 
 #[cfg(test)]
 mod tests {
-    use wharf_cluster::ids::NodeId;
-    use wharf_cluster::model::StandbyOrder;
+    use wharf_model::{StandbyOrder, ids::NodeId};
     use wharf_runtime::lease::read_deadline;
 
     use super::*;

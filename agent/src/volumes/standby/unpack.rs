@@ -16,11 +16,8 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use parking_lot::Mutex;
-use wharf_cluster::{
-    ids::Timestamp,
-    model::{fencing::Leftover, format_standby_snapshot_name},
-};
 use wharf_files::if_exists;
+use wharf_model::{fencing::Leftover, format_standby_snapshot_name, ids::Timestamp};
 use wharf_standby::Record;
 
 use super::UNITS_DIR;

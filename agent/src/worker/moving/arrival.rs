@@ -16,10 +16,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
-use wharf_cluster::model::{ContainerSpec, TaskState};
 use wharf_files::run_blocking;
 use wharf_image::load_changed_files;
 use wharf_image::rootfs::file_copy::IdMaps;
+use wharf_model::{ContainerSpec, TaskState};
 use wharf_runtime::checkpoint::Restore;
 
 use super::{IMAGE_ID, MOVED_AWAY, SAVED_TASK, SavedTask, read_json, write_json};

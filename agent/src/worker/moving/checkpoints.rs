@@ -10,8 +10,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
-use wharf_cluster::ids::TaskId;
 use wharf_files::run_blocking;
+use wharf_model::ids::TaskId;
 use wharf_runtime::checkpoint::Connections;
 
 use super::parts::{create_checkpoint_dir, sync_file_system};

@@ -15,8 +15,8 @@ use std::path::{Path, PathBuf};
 
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
-use wharf_cluster::ids::TaskId;
 use wharf_image::rootfs::file_copy::{FileHandle, measure_tree};
+use wharf_model::ids::TaskId;
 use wharf_proto::v1::{FileUpdates, StreamData, TaskPart, VolumeReply};
 
 use crate::spec::anonymous_volumes_dir;

@@ -9,7 +9,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
-use wharf_cluster::model::TaskState;
+use wharf_model::TaskState;
 use wharf_proto::v1::AwaitedService;
 
 use crate::tasks::task::Status;

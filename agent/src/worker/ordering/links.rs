@@ -6,7 +6,7 @@ use std::fs;
 use std::net::Ipv4Addr;
 
 use anyhow::anyhow;
-use wharf_cluster::ids::TaskId;
+use wharf_model::ids::TaskId;
 
 use crate::network::Attachment;
 use crate::spec;

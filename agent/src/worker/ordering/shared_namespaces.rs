@@ -13,8 +13,7 @@ use nix::sched::{CloneFlags, setns, unshare};
 use rustix::fs::{AtFlags, CWD, Mode, OFlags, ResolveFlags, StatxAttributes, StatxFlags, openat2, statx};
 use rustix::io::Errno;
 use rustix::mount::{MoveMountFlags, OpenTreeFlags, move_mount, open_tree};
-use wharf_cluster::ids::TaskId;
-use wharf_cluster::model::TaskState;
+use wharf_model::{TaskState, ids::TaskId};
 use wharf_runtime::api::Status as ContainerStatus;
 use wharf_runtime::spec::{ContainerSpec, Network};
 

@@ -18,8 +18,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
-use wharf_cluster::ids::TaskId;
-use wharf_cluster::model::TaskState;
+use wharf_model::{TaskState, ids::TaskId};
 
 use crate::tasks::next_step::Step;
 use crate::worker::Worker;

@@ -7,8 +7,7 @@
 use std::collections::BTreeMap;
 use std::pin::pin;
 
-use wharf_cluster::ids::TaskId;
-use wharf_cluster::model::{DesiredState, TaskState};
+use wharf_model::{DesiredState, TaskState, ids::TaskId};
 
 use crate::tasks::task::{Status, TaskAssignment};
 use crate::worker::Worker;

@@ -4,9 +4,8 @@
 use std::sync::Arc;
 
 use anyhow::Result;
-use wharf_cluster::ids::TaskId;
-use wharf_cluster::model::{ContainerSpec, PullPolicy};
 use wharf_image::ImageRecord;
+use wharf_model::{ContainerSpec, PullPolicy, ids::TaskId};
 
 use crate::store::StoreError;
 use crate::worker::Worker;

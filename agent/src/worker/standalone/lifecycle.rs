@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::anyhow;
 use tokio::sync::oneshot;
 
-use wharf_cluster::model::{ContainerHealth, ContainerPhase, Exit as TaskExit, TaskState};
+use wharf_model::{ContainerHealth, ContainerPhase, Exit as TaskExit, TaskState};
 use wharf_runtime::api::{Exit, RuntimeError, Started, StopSignal};
 
 use crate::spec;

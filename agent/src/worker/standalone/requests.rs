@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use tokio::sync::{oneshot, watch};
-use wharf_cluster::ids::TaskId;
+use wharf_model::ids::TaskId;
 use wharf_runtime::api::{RuntimeError, StopSignal};
 
 use crate::tasks::lifecycle::SettingsChange;

@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use wharf_cluster::model::{ContainerPhase, Exit as TaskExit, TaskState};
+use wharf_model::{ContainerPhase, Exit as TaskExit, TaskState};
 use wharf_runtime::api::{CreateError, Started};
 use wharf_runtime::checkpoint::Restore;
 

@@ -5,7 +5,7 @@
 //! start.
 
 use anyhow::Context;
-use wharf_cluster::model::TaskState;
+use wharf_model::TaskState;
 
 use crate::tasks::task::{Status, TaskAssignment};
 use crate::worker::preparation_failure::PreparationFailure;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use tokio::time::timeout;
-use wharf_cluster::ids::TaskId;
+use wharf_model::ids::TaskId;
 
 use crate::spec::anonymous_volumes_dir;
 use crate::worker::Worker;

@@ -4,8 +4,7 @@
 use std::time::Duration;
 
 use anyhow::anyhow;
-use wharf_cluster::ids::TaskId;
-use wharf_cluster::model::{ContainerSpec, TaskState};
+use wharf_model::{ContainerSpec, TaskState, ids::TaskId};
 use wharf_runtime::api::{CommandRequest, CreateError, ExecSpec, LogOptions};
 use wharf_runtime::spec::User;
 

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
-use wharf_cluster::model::TaskState;
+use wharf_model::TaskState;
 
 use crate::tasks::task::Status;
 use crate::worker::runner::Runner;

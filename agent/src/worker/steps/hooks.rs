@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use wharf_cluster::model::TaskState;
+use wharf_model::TaskState;
 use wharf_runtime::api::Started;
 
 use crate::error::format_error;

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
-use wharf_cluster::model::Protocol;
+use wharf_model::Protocol;
 use wharf_routes::table::Port;
 
 use crate::network::ports::list_process_ports;

@@ -12,9 +12,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
-use wharf_cluster::ids::TaskId;
-use wharf_cluster::model::Hindrances;
-use wharf_cluster::model::{ContainerHealth, PublishedPort, TaskState, TaskStatus};
+use wharf_model::{ContainerHealth, Hindrances, PublishedPort, TaskState, TaskStatus, ids::TaskId};
 use wharf_runtime::api::{ContainerRuntime, RuntimeError, Started, StopSignal};
 
 use super::listening::wait_until_listening;

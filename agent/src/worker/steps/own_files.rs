@@ -14,10 +14,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::timeout;
-use wharf_cluster::ids::TaskId;
-use wharf_cluster::model::{DesiredState, TaskState};
 use wharf_image::ImageRecord;
 use wharf_image::rootfs::mounts::UserNamespace;
+use wharf_model::{DesiredState, TaskState, ids::TaskId};
 
 use crate::error::format_error;
 use crate::host::disk::fills_disk;

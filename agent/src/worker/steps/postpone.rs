@@ -5,9 +5,9 @@
 //! This report lets the controllers stop the previous task. So everything that can be checked without the
 //! task's volumes and networks is checked first.
 
-use wharf_cluster::model::{ContainerSpec, TaskState};
 use wharf_image::ImageRecord;
 use wharf_image::rootfs::mounts::UserNamespace;
+use wharf_model::{ContainerSpec, TaskState};
 
 use super::prepare::CheckedSettings;
 use crate::host::cdi::DeviceCatalogue;

@@ -10,11 +10,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
-use wharf_cluster::ids::TaskId;
-use wharf_cluster::model::{ContainerSpec, PullPolicy};
 use wharf_files::{Durability, write_atomically};
 use wharf_image::ImageRecord;
 use wharf_image::rootfs::mounts::UserNamespace;
+use wharf_model::{ContainerSpec, PullPolicy, ids::TaskId};
 use wharf_runtime::api::{CreateError, CreateRequest, LogOptions, StopSignal};
 use wharf_runtime::logs::{Cursor, Start};
 use wharf_runtime::spec::create_mount_point;

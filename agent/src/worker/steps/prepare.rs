@@ -10,10 +10,9 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use wharf_cluster::local_name::find_naming_stack;
-use wharf_cluster::model::{ContainerSpec, NetworkMode, PublishedPort, TaskState};
 use wharf_image::ImageRecord;
 use wharf_image::rootfs::mounts::UserNamespace;
+use wharf_model::{ContainerSpec, NetworkMode, PublishedPort, TaskState, local_name::find_naming_stack};
 use wharf_runtime::api::{LogDriver, LogOptions};
 use wharf_runtime::logs::has_local_files;
 use wharf_runtime::spec::{IdRange, create_mount_point};
@@ -383,7 +382,7 @@ impl Worker {
         // The stack whose services the container finds first in DNS. Containers that were created at the
         // Docker socket of a node form a stack of their own for this.
         let name = task.service.split_once('/').map_or("", |(_, name)| name);
-        let naming_stack = find_naming_stack(&wharf_cluster::model::ServiceName::new(&task.stack, name));
+        let naming_stack = find_naming_stack(&wharf_model::ServiceName::new(&task.stack, name));
         let has_health_check = spec::find_health_check(spec, &image.config).is_some();
         let compose = match task.service_id.parse() {
             Ok(service) if task.follows_compose => {

@@ -19,12 +19,11 @@ use std::sync::Arc;
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
-use wharf_cluster::ids::TaskId;
-use wharf_cluster::model::TaskState;
 use wharf_files::{Durability, if_exists, sync_parent, write_atomically};
 use wharf_image::rootfs::file_copy::IdMaps;
 use wharf_image::rootfs::mounts::UserNamespace;
 use wharf_image::{ImageRecord, load_changed_files};
+use wharf_model::{TaskState, ids::TaskId};
 
 use super::remove_dir;
 use crate::tasks::task::TaskAssignment;

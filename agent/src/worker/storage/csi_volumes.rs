@@ -14,8 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
-use wharf_cluster::ids::TaskId;
-use wharf_cluster::model::{CSI_DIR, CSI_SOCKET, CsiRole, Propagation, Submounts};
+use wharf_model::{CSI_DIR, CSI_SOCKET, CsiRole, Propagation, Submounts, ids::TaskId};
 use wharf_proto::v1::{CsiCall, CsiReply};
 
 use super::mounts::MountError;

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use wharf_cluster::model::{DataFinding, DataId, TaskState};
+use wharf_model::{DataFinding, DataId, TaskState};
 use wharf_units::CommandLine;
 use wharf_units::text::escape_value;
 

@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use wharf_cluster::model::DataId;
 use wharf_files::{Durability, if_exists, write_atomically};
+use wharf_model::DataId;
 use wharf_proto::v1::FoundDirectory;
 
 use super::presence::{Look, Memory, Sighting};

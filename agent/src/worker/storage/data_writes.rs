@@ -16,9 +16,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use wharf_cluster::model::{DataFinding, DataId, is_program_directory};
 use wharf_files::mount_table::read_mounts;
 use wharf_image::rootfs::file_copy::FileHandle;
+use wharf_model::{DataFinding, DataId, is_program_directory};
 
 use super::data_memory::identify_path;
 use super::directories::{is_on_network, is_on_own_disk};

@@ -7,9 +7,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use tokio::sync::watch;
-use wharf_cluster::ids::TaskId;
-use wharf_cluster::model::Mount;
 use wharf_files::mount_table::{MountEntry, read_mounts};
+use wharf_model::{Mount, ids::TaskId};
 
 use crate::tasks::task::TaskAssignment;
 use crate::worker::Worker;

@@ -13,9 +13,9 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use serde::{Deserialize, Serialize};
-use wharf_cluster::ids::TaskId;
 use wharf_files::{Durability, if_exists, sync_parent, write_atomically};
 use wharf_image::rootfs::file_copy::{FileHandle, visit_tree};
+use wharf_model::ids::TaskId;
 
 use super::remove_dir;
 use crate::spec::anonymous_volumes_dir;

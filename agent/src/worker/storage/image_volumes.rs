@@ -19,13 +19,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use wharf_cluster::command::ImageVolumeReport;
-use wharf_cluster::ids::TaskId;
-use wharf_cluster::model::{
-    ContainerSpec, DesiredState, MAX_IMAGE_VOLUMES, MountKind, PullPolicy, ServiceName, TaskState,
-    find_image_volume_name, format_slot_volume_name,
-};
 use wharf_image::ImageRecord;
+use wharf_model::{
+    ContainerSpec, DesiredState, MAX_IMAGE_VOLUMES, MountKind, PullPolicy, ServiceName, TaskState,
+    find_image_volume_name, format_slot_volume_name, ids::TaskId,
+};
+use wharf_replicated::command::ImageVolumeReport;
 
 use super::data_writes::{MIN_EXAMINATION_PAUSE, PAUSE_FACTOR};
 use super::image_directories::{ImageDirectory, Mark, hash_files, list_locations, rescue_kept_data};

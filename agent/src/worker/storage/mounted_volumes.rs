@@ -13,7 +13,7 @@ use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use parking_lot::Mutex;
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
-use wharf_cluster::model::mask_mount_options;
+use wharf_model::mask_mount_options;
 
 use super::mounts::MountError;
 use super::named_volumes::is_mounted;

@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use nix::mount::{MntFlags, umount2};
-use wharf_cluster::local_name::SEPARATOR;
 use wharf_files::if_exists;
+use wharf_model::local_name::SEPARATOR;
 
 use crate::volumes::removed::create_unique_name;
 pub(super) use crate::volumes::removed::{delete_removed_data, list_mounts_below, move_to_removed};

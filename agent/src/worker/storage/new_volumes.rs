@@ -15,8 +15,8 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use parking_lot::Mutex;
-use wharf_cluster::ids::TaskId;
 use wharf_files::if_exists;
+use wharf_model::ids::TaskId;
 
 use super::named_volumes::{is_mounted, mark_removed};
 use super::volume_inventory::has_entries;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context, Result, bail};
-use wharf_cluster::ids::TaskId;
+use wharf_model::ids::TaskId;
 use wharf_runtime::api::RuntimeError;
 
 use crate::worker::Worker;

@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use wharf_cluster::ids::TaskId;
-use wharf_cluster::model::ContainerSpec;
+use wharf_model::{ContainerSpec, ids::TaskId};
 
 use super::mounts::{self, MountError};
 use super::named_volumes::is_volume_name;

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
-use wharf_cluster::ids::Timestamp;
+use wharf_model::ids::Timestamp;
 
 /// Number of acceptances that are remembered. Tasks may still carry the ones before the latest.
 const MAX_ACCEPTANCES: usize = 8;

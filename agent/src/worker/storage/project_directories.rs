@@ -19,8 +19,7 @@ use std::sync::Arc;
 use anyhow::{Context, anyhow};
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use wharf_cluster::ids::TaskId;
-use wharf_cluster::model::{ContainerSpec, DirectoryMount, MountKind, TaskState};
+use wharf_model::{ContainerSpec, DirectoryMount, MountKind, TaskState, ids::TaskId};
 use wharf_proto::v1::{ProjectEntry, project_entry::Kind};
 use wharf_runtime::spec as runtime;
 

@@ -8,8 +8,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use wharf_cluster::ids::TaskId;
-use wharf_cluster::model::{ContainerSpec, MountKind};
+use wharf_model::{ContainerSpec, MountKind, ids::TaskId};
 use wharf_runtime::spec::{self as runtime, create_mount_point, resolve_user};
 
 use crate::spec::{MountRequest, MountSource};

@@ -8,9 +8,9 @@
 
 use std::path::{Path, PathBuf};
 
-use wharf_cluster::model::{ContainerSpec, TaskState};
-use wharf_cluster::state::{OUTSIDE_LABEL, describe_shared_writer};
 use wharf_files::mount_table::{MountEntry, read_mounts};
+use wharf_model::{ContainerSpec, TaskState};
+use wharf_replicated::state::{OUTSIDE_LABEL, describe_shared_writer};
 use wharf_units::text::escape_value;
 
 use super::directories::is_on_network;

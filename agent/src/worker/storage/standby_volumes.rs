@@ -13,8 +13,7 @@ use std::time::Duration;
 use anyhow::Result;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
-use wharf_cluster::ids::TaskId;
-use wharf_cluster::model::{ContainerSpec, TaskState};
+use wharf_model::{ContainerSpec, TaskState, ids::TaskId};
 use wharf_runtime::lease::Lease;
 
 use crate::error::format_error;

@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use wharf_cluster::ids::TaskId;
+use wharf_model::ids::TaskId;
 
 use crate::tasks::task::TaskAssignment;
 use crate::worker::Worker;

@@ -12,8 +12,8 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use wharf_cluster::model::{ContainerSpec, DataId, DesiredState};
 use wharf_files::if_exists;
+use wharf_model::{ContainerSpec, DataId, DesiredState};
 use wharf_proto::v1::HeldDeletedVolume;
 
 use super::named_volumes::{self, is_volume_name, list_mounts_below};

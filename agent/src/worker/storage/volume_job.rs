@@ -25,7 +25,7 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tonic::Streaming;
-use wharf_cluster::model::{CopyMode, Hook};
+use wharf_model::{CopyMode, Hook};
 use wharf_proto::convert::parse_copy_mode;
 use wharf_proto::v1::stream_data::Data;
 use wharf_proto::v1::volume_step::Step;

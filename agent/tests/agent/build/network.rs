@@ -11,7 +11,7 @@ use hickory_resolver::proto::rr::{RData, Record, RecordType};
 use tokio::net::TcpListener;
 use wharf_agent::network::{AttachOptions, Network};
 use wharf_build::exec::UserLimits;
-use wharf_cluster::ids::TaskId;
+use wharf_model::ids::TaskId;
 use wharf_proto::v1::NetworkNews;
 
 use crate::nodes::networks;

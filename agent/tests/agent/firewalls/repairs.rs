@@ -4,7 +4,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::time::Duration;
 
 use wharf_agent::network::{AttachOptions, Network};
-use wharf_cluster::ids::TaskId;
+use wharf_model::ids::TaskId;
 
 use crate::dns::{NODE_NAME, open, query_tcp, query_udp};
 use crate::support::traffic::{inside, read_answer, serve_connections};

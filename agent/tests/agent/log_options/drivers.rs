@@ -1,6 +1,6 @@
 //! Each option that the manual lists for a log driver reaches the settings of the shim.
 
-use wharf_cluster::ids::Millis;
+use wharf_model::ids::Millis;
 use wharf_runtime::logs::{FluentdOptions, GelfCompression, GelfOptions, LogOptions};
 
 use super::{Pairs, create_options, to_map};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use nix::sys::resource::{UsageWho, getrusage};
 use wharf_agent::network::{Network, router::Router};
-use wharf_cluster::ids::TaskId;
+use wharf_model::ids::TaskId;
 use wharf_proto::v1::{NetworkNews, NodeNetwork, PeerChanges, TaskEndpoint};
 
 use super::{FAILURE_TIMEOUT, Host, SERVICE_IP, create_lan, create_nodes, networks, web};

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{JoinHandle, sleep, spawn};
 
 use wharf_agent::network::address::ipv6_of;
-use wharf_cluster::model::{Port, Protocol};
+use wharf_model::{Port, Protocol};
 
 use super::ipv6::{add_ipv6_address, networks_with_ipv6};
 use super::*;

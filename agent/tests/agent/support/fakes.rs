@@ -17,12 +17,11 @@ use tempfile::TempDir;
 use tokio::sync::watch;
 use wharf_agent::images::{ImageError, ImageSource, PullProgress};
 use wharf_agent::network::{self, Attachment, Network, NetworkError, PublishedPort, RequestedNetwork};
-use wharf_cluster::ids::TaskId;
-use wharf_cluster::model::{Port, PullPolicy};
 use wharf_image::formats::manifest::Descriptor;
 use wharf_image::registry::ResolvedTag;
 use wharf_image::rootfs::mounts::UserNamespace;
 use wharf_image::{Digest, ImageConfig, ImageRecord, Platform, PruneResult, PullError, StoredImage};
+use wharf_model::{Port, PullPolicy, ids::TaskId};
 use wharf_proto::v1::NetworkNews;
 use wharf_runtime::api::{
     AttachOptions, CommandError, ContainerRuntime, CreateError, CreateRequest, ExecOutput, ExecSpec, Exit,

@@ -8,9 +8,9 @@ use tonic::{Code, Status};
 
 use super::AuditQueue;
 use crate::{base::clock, core::Core};
-use wharf_cluster::command::{Command, Envelope};
 use wharf_codec::encode_command;
 use wharf_proto::v1::{CommitRecordRequest, audit_api_client::AuditApiClient};
+use wharf_replicated::command::{Command, Envelope};
 
 /// Shortest time between two writes of the queue.
 const QUEUE_INTERVAL: Duration = Duration::from_secs(1);

@@ -1,15 +1,14 @@
 //! Describes interactions with containers, volumes and nodes for the audit log.
 
 use super::describe;
-use wharf_cluster::{
-    audit::{entry_for_task, entry_for_volume},
-    ids::TaskId,
-    model::AuditEntry,
-    state::State,
-};
+use wharf_model::{AuditEntry, ids::TaskId};
 use wharf_proto::v1::{
     Interaction, NodeImagesRequest, VolumeJobRequest, image_action, interaction::What, node_images_request,
     volume_job_request,
+};
+use wharf_replicated::{
+    audit::{entry_for_task, entry_for_volume},
+    state::State,
 };
 
 /// Returns the entry for an interaction with this task, or `None` if it changes nothing and shows no data of

@@ -10,10 +10,8 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::core::{Core, Extension};
-use wharf_cluster::{
-    command::Command,
-    model::{AuditEntry, AuditResult, HolderRole},
-};
+use wharf_model::{AuditEntry, AuditResult, HolderRole};
+use wharf_replicated::command::Command;
 
 /// Number of different entries of one caller above which its further failures are only counted. All callers
 /// without a name count as one.

@@ -10,13 +10,15 @@ use tonic::{Request, Status};
 
 use super::Caller;
 use crate::access::holders::{check_not_revoked, find_token_mark};
-use wharf_cluster::{
-    access::{Rights, find_service_owner, find_socket_rights},
+use wharf_identity::{Peer, Role};
+use wharf_model::{
+    AccountKind,
     ids::{TaskId, Timestamp},
-    model::AccountKind,
+};
+use wharf_replicated::{
+    access::{Rights, find_service_owner, find_socket_rights},
     state::State,
 };
-use wharf_identity::{Peer, Role};
 
 /// Person, program or container that makes a call.
 #[derive(Clone, Debug, PartialEq, Eq)]

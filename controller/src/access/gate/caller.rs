@@ -16,8 +16,8 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use tonic::{Request, Status, body::Body};
 
 use crate::access::delegation::{DelegatedCall, Delegation};
-use wharf_cluster::ids::{ControllerId, NodeId, TaskId};
 use wharf_identity::{Identity, Peer, Role, require_role};
+use wharf_model::ids::{ControllerId, NodeId, TaskId};
 
 /// Header with the original caller of a forwarded request: `role id`, or `-` for a caller without a
 /// certificate.
@@ -123,8 +123,8 @@ impl Caller {
 
     fn from_delegated_call(call: &DelegatedCall) -> Result<Self, Status> {
         let (role, id) = match &call.delegate.account {
-            wharf_cluster::model::Principal::Account(account) => (Role::User, &**account),
-            wharf_cluster::model::Principal::Admin => (Role::Admin, call.delegate.admin.as_str()),
+            wharf_model::Principal::Account(account) => (Role::User, &**account),
+            wharf_model::Principal::Admin => (Role::Admin, call.delegate.admin.as_str()),
         };
         let identity = Identity::new(call.cluster.as_str(), role, id)
             .map_err(|error| Status::internal(format!("cannot act for {}: {error}", call.delegate.name)))?;

@@ -18,7 +18,7 @@ use crate::{
     peers::transport::Peers,
     raft::leadership::{LeaderTimeout, Leadership},
 };
-use wharf_cluster::ids::ControllerId;
+use wharf_model::ids::ControllerId;
 
 /// Largest request that the leader handles, in bytes. The log accepts only smaller commands.
 const MAX_REQUEST_BYTES: usize = 8 << 20;

@@ -22,7 +22,7 @@ use tonic::{Status, body::Body};
 
 use super::{Caller, actor::find_actor};
 use crate::{base::clock, core::Core};
-use wharf_cluster::access::Rights;
+use wharf_replicated::access::Rights;
 
 /// Interval at which the rights are read again.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);

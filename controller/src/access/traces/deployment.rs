@@ -16,12 +16,11 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use wharf_cluster::{
-    command::Command,
+use wharf_model::{
+    Mode, RUN_STACK, RolloutState, Service, ServiceName, ServiceSpec, Task, TaskState,
     ids::{ServiceId, TaskId},
-    model::{Mode, RUN_STACK, RolloutState, Service, ServiceName, ServiceSpec, Task, TaskState},
-    state::State,
 };
+use wharf_replicated::{command::Command, state::State};
 use wharf_traces::Span;
 
 /// Time without a new task after which the change of a service counts as complete.
@@ -47,7 +46,7 @@ impl Scope {
         Some(match command {
             Command::ApplyStack { spec, .. } => ("apply stack", Scope::Stack(spec.name.clone())),
             Command::ApplyService { service, .. } => ("apply service", only(service)),
-            Command::SwitchServices { stack, switch: wharf_cluster::model::Switch::Start, .. } => {
+            Command::SwitchServices { stack, switch: wharf_model::Switch::Start, .. } => {
                 ("start services", Scope::Stack(stack.clone()))
             }
             Command::RestartService { service } => ("restart service", only(service)),

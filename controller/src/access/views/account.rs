@@ -2,12 +2,12 @@
 
 use super::{Filter, SortKey, View};
 use crate::core::Core;
-use wharf_cluster::{
+use wharf_model::{AccessKind, AccessRecord};
+use wharf_proto::v1::{self, access_record::Value};
+use wharf_replicated::{
     access::{Action, Rights},
-    model::{AccessKind, AccessRecord},
     state::State,
 };
-use wharf_proto::v1::{self, access_record::Value};
 
 impl View for v1::AccessRecord {
     const ACTION: Action = Action::Manage;

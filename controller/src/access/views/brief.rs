@@ -1,12 +1,12 @@
 //! Tasks and services as lists of containers show them. `docker ps` reads thousands of them, so most fields
 //! are left out.
 
-use wharf_cluster::{
+use wharf_model::{
+    ContainerSpec, Lifecycle, NetworkMode, Service, Task, TaskTemplate, choose_hostname,
     expand::{self, TaskContext},
-    model::{ContainerSpec, Lifecycle, NetworkMode, Service, Task, TaskTemplate, choose_hostname},
-    state::State,
 };
 use wharf_proto::v1;
+use wharf_replicated::state::State;
 
 /// Converts a task of a service. The result includes the settings of its container, so that clients need not
 /// request the service too.

@@ -13,14 +13,10 @@ use crate::{
     },
     raft::Role,
 };
-use wharf_cluster::{
-    access::Rights,
-    event::Event,
-    ids::{NodeId, Timestamp},
-    model,
-    state::State,
-};
+use wharf_model as model;
+use wharf_model::ids::{NodeId, Timestamp};
 use wharf_proto::v1;
+use wharf_replicated::{access::Rights, event::Event, state::State};
 
 impl View for v1::Controller {
     fn select(filter: &Filter, core: &Core, state: &State) -> impl Iterator<Item = (SortKey, Self)> {

@@ -7,12 +7,12 @@ use super::{
     visibility::{is_visible, may_read_service},
 };
 use crate::core::Core;
-use wharf_cluster::{
+use wharf_model::{FileKind, ServiceName};
+use wharf_proto::v1::{self, Kind};
+use wharf_replicated::{
     access::{Action, Rights, Subject, hide_foreign_names, is_permitted_for},
-    model::{FileKind, ServiceName},
     state::{Record, State},
 };
-use wharf_proto::v1::{self, Kind};
 
 impl View for v1::Event {
     fn select(filter: &Filter, _: &Core, state: &State) -> impl Iterator<Item = (SortKey, Self)> {
@@ -143,10 +143,8 @@ impl<'a> EventConverter<'a> {
 mod tests {
     use super::*;
     use crate::base::test_commands::{apply_shop, execute};
-    use wharf_cluster::{
-        command::Command,
-        model::{NodeDescription, ServiceSpec},
-    };
+    use wharf_model::{NodeDescription, ServiceSpec};
+    use wharf_replicated::command::Command;
 
     #[test]
     fn the_service_of_a_task_is_found_although_names_contain_dots() {

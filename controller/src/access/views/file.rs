@@ -5,13 +5,13 @@ use super::{
     visibility::{is_visible, may_read_service, restrict_labels, shows_values},
 };
 use crate::core::Core;
-use wharf_cluster::{
+use wharf_model as model;
+use wharf_model::{FileKind, keywords::Keyword};
+use wharf_proto::v1::{self, Kind};
+use wharf_replicated::{
     access::{Rights, Subject, find_file_owner},
-    keywords::Keyword,
-    model::{self, FileKind},
     state::State,
 };
-use wharf_proto::v1::{self, Kind};
 
 impl View for v1::StoredFile {
     fn select(filter: &Filter, _: &Core, state: &State) -> impl Iterator<Item = (SortKey, Self)> {

@@ -2,13 +2,13 @@
 
 use std::{cmp::Reverse, collections::BTreeSet, str::FromStr};
 
-use wharf_cluster::{
+use wharf_model as model;
+use wharf_model::{ServiceName, ids::NodeId};
+use wharf_proto::v1::Kind;
+use wharf_replicated::{
     access::{Rights, find_service_owner},
-    ids::NodeId,
-    model::{self, ServiceName},
     state::State,
 };
-use wharf_proto::v1::Kind;
 
 /// Sort key of an object in a response. A field that the kind of object does not need is empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

@@ -13,22 +13,24 @@
 use std::collections::BTreeSet;
 
 use crate::leader::decide::dispatcher::has_floating_address;
-use wharf_cluster::{
-    access::{Action, Rights, find_service_owner},
-    ids::{ServiceId, Timestamp},
-    model::{Activity, Issuer, IssuerKey, Node, NodeState, SiteCertificate, Task, TaskState},
-    routing::{
-        RouteSource, Routing,
-        addresses::{list_managed_hosts, list_public_addresses},
-        certificates::{
-            FALLBACK_NAME, choose_challenge, expires_soon, lacks_certificate, list_deprived_stacks,
-            list_entrances, list_wanted,
-        },
-        describe_shadow, list_declaring_services, read_declarations, runs_proxy,
+use wharf_leader::routing::{
+    RouteSource, Routing,
+    addresses::{list_managed_hosts, list_public_addresses},
+    certificates::{
+        FALLBACK_NAME, choose_challenge, expires_soon, lacks_certificate, list_deprived_stacks,
+        list_entrances, list_wanted,
     },
-    state::State,
+    describe_shadow, list_declaring_services, read_declarations, runs_proxy,
+};
+use wharf_model::{
+    Activity, Issuer, IssuerKey, Node, NodeState, SiteCertificate, Task, TaskState,
+    ids::{ServiceId, Timestamp},
 };
 use wharf_proto::v1::{self, ProxyNode, ProxyStatus, RouteHelper, RouteProblem, Routes, SiteCertificates};
+use wharf_replicated::{
+    access::{Action, Rights, find_service_owner},
+    state::State,
+};
 use wharf_routes::{
     control::Entrance,
     labels::split_reference,

@@ -5,12 +5,13 @@ use super::{
     visibility::{find_owner_by_id, is_visible, restrict_labels},
 };
 use crate::core::Core;
-use wharf_cluster::{
+use wharf_model as model;
+use wharf_model::INGRESS_NETWORK;
+use wharf_proto::v1;
+use wharf_replicated::{
     access::{Action, Rights, Subject, find_network_owner},
-    model::{self, INGRESS_NETWORK},
     state::State,
 };
-use wharf_proto::v1;
 
 impl View for v1::Network {
     fn select(filter: &Filter, _: &Core, state: &State) -> impl Iterator<Item = (SortKey, Self)> {

@@ -2,8 +2,9 @@
 
 use super::{Filter, SortKey, View, visibility::may_read_service};
 use crate::core::Core;
-use wharf_cluster::{access::Rights, model, peer_paths::find_remedy, state::State};
+use wharf_model as model;
 use wharf_proto::v1;
+use wharf_replicated::{access::Rights, peer_paths::find_remedy, state::State};
 
 /// Largest number of unreachable nodes that a message names.
 const NAMED_NODES: usize = 3;

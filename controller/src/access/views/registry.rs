@@ -2,8 +2,9 @@
 
 use super::{Affected, Filter, SortKey, View};
 use crate::core::Core;
-use wharf_cluster::{access::Rights, event::Event, model, state::State};
+use wharf_model as model;
 use wharf_proto::v1;
+use wharf_replicated::{access::Rights, event::Event, state::State};
 
 impl View for v1::Registry {
     fn select(filter: &Filter, _: &Core, state: &State) -> impl Iterator<Item = (SortKey, Self)> {

@@ -2,16 +2,17 @@
 
 use std::collections::BTreeSet;
 
-use wharf_cluster::{
+use wharf_leader::releases::{
+    Kept, find_left_failure, list_kept_by_release, list_not_undone,
+    points::{find_point_with_data, find_restorable_time, find_return_offer},
+};
+use wharf_model as model;
+use wharf_model::{PointStep, ReleaseOrigin, ReleaseOutcome, RestorePoint, ServiceChange};
+use wharf_proto::{differences::disclose, v1};
+use wharf_replicated::{
     diff::{Disclosure, copy_authorship, diff_specs, diff_volumes},
-    model::{self, PointStep, ReleaseOrigin, ReleaseOutcome, RestorePoint, ServiceChange},
-    releases::{
-        Kept, find_left_failure, list_kept_by_release, list_not_undone,
-        points::{find_point_with_data, find_restorable_time, find_return_offer},
-    },
     state::State,
 };
-use wharf_proto::{differences::disclose, v1};
 
 /// Converts the releases of a stack, oldest first. Reading the specs takes most of the time, so images and
 /// differences are optional. These have all values: see [`hide_values`].

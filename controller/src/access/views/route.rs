@@ -9,8 +9,9 @@ use crate::{
     access::views::listings::{describe_routes, list_certificates},
     core::Core,
 };
-use wharf_cluster::{access::Rights, routing::Routing, state::State};
+use wharf_leader::routing::Routing;
 use wharf_proto::{kinds::Described, v1};
+use wharf_replicated::{access::Rights, state::State};
 
 impl View for v1::Route {
     const ALLOWS_STALE: bool = false;

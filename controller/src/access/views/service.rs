@@ -16,25 +16,30 @@ use super::{
     visibility::{find_owner_by_id, redact_container},
 };
 use crate::{core::Core, leader::offload::map_in_parallel};
-use wharf_cluster::{
-    access::{Action, Rights, find_service_owner, hide_foreign_names, mask_labels},
+use wharf_engine::redact_written_settings;
+use wharf_leader::{
     canary::awaits_promotion,
+    image_updates::{Assessment, assess},
+    orchestrator::{find_monitored_task, find_unreplaced_tasks, list_repeated_failures},
+    scheduler::{NoEligibleNode, explain_no_eligible_node},
+};
+use wharf_model as model;
+use wharf_model::{
+    MASK, Mode, NodeState, Slot, TaskState,
+    ids::{ServiceId, TaskId, Timestamp},
+    timetable::Timetable,
+};
+use wharf_proto::v1;
+use wharf_replicated::{
+    access::{Action, Rights, find_service_owner, hide_foreign_names, mask_labels},
     current_tasks::CurrentTasks,
     dependency,
     event::Event,
     feasibility::{Candidate, check_placement_rules, find_eligible_slots},
-    ids::{ServiceId, TaskId, Timestamp},
-    image_updates::{Assessment, assess},
     list_skipped_slots,
-    model::{self, MASK, Mode, NodeState, Slot, TaskState},
-    orchestrator::{find_monitored_task, find_unreplaced_tasks, list_repeated_failures},
-    scheduler::{NoEligibleNode, explain_no_eligible_node},
     state::State,
-    timetable::Timetable,
     update_policy::find_policy,
 };
-use wharf_engine::redact_written_settings;
-use wharf_proto::v1;
 
 impl View for v1::Service {
     fn select(filter: &Filter, core: &Core, state: &State) -> impl Iterator<Item = (SortKey, Self)> {

@@ -3,16 +3,16 @@
 
 use super::{Affected, Filter, SortKey, View};
 use crate::core::Core;
-use wharf_cluster::{
+use wharf_diagnosis::find_repeated_deployment;
+use wharf_leader::{releases::find_rolled_back_build, sources::list_changes_by_hand};
+use wharf_model as model;
+use wharf_model::{DeploymentMessage, FormerPreview, SourceSecret};
+use wharf_proto::v1;
+use wharf_replicated::{
     access::{Action, Rights},
     event::Event,
-    model::{self, DeploymentMessage, FormerPreview, SourceSecret},
-    releases::find_rolled_back_build,
-    sources::list_changes_by_hand,
     state::State,
 };
-use wharf_diagnosis::find_repeated_deployment;
-use wharf_proto::v1;
 
 impl View for v1::Source {
     fn select(filter: &Filter, _: &Core, state: &State) -> impl Iterator<Item = (SortKey, Self)> {
@@ -70,7 +70,7 @@ fn convert_deployment(
     }
     converted.has_data_returned = state
         .stack(name)
-        .is_some_and(|own| wharf_cluster::releases::points::has_data_returned(own, deployment.number));
+        .is_some_and(|own| wharf_leader::releases::points::has_data_returned(own, deployment.number));
     let is_running = stack.running.as_ref().is_some_and(|running| running.number == deployment.number);
     if is_running && converted.message.is_empty() {
         let summary = &describe_held_builds(state, name, deployment);

@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 
 use super::{Filter, SortKey, View, convert_releases, release::hide_values, service::count_tasks};
 use crate::core::Core;
-use wharf_cluster::{
+use wharf_model as model;
+use wharf_model::RUN_STACK;
+use wharf_proto::v1;
+use wharf_replicated::{
     access::{Action, Rights, find_service_owner, mask_labels},
     diff::Disclosure,
-    model::{self, RUN_STACK},
     state::State,
 };
-use wharf_proto::v1;
 
 impl View for v1::Stack {
     fn select(filter: &Filter, _: &Core, state: &State) -> impl Iterator<Item = (SortKey, Self)> {

@@ -11,15 +11,15 @@ use super::{
     visibility::{find_owner_by_id, redact_container},
 };
 use crate::core::Core;
-use wharf_cluster::{
+use wharf_engine::redact_written_settings;
+use wharf_model as model;
+use wharf_model::{CONTAINER_NAME_LABEL, DesiredState, Service, Slot, TaskState, ids::TaskId};
+use wharf_proto::{convert::check_container_name, v1};
+use wharf_replicated::{
     access::{Action, Rights, hide_foreign_names},
     event::Event,
-    ids::TaskId,
-    model::{self, CONTAINER_NAME_LABEL, DesiredState, Service, Slot, TaskState},
     state::State,
 };
-use wharf_engine::redact_written_settings;
-use wharf_proto::{convert::check_container_name, v1};
 
 impl View for v1::Task {
     fn select(filter: &Filter, _: &Core, state: &State) -> impl Iterator<Item = (SortKey, Self)> {
@@ -280,7 +280,7 @@ fn convert_addresses(state: &State, task: &model::Task) -> Vec<v1::TaskAddress> 
 /// 5. the other task for which it waits
 /// 6. the failure of the previous task in its slot, until this task runs
 fn explain_state(state: &State, task: &model::Task) -> String {
-    if let Some(reason) = wharf_cluster::csi::explain_task(state, task) {
+    if let Some(reason) = wharf_replicated::csi::explain_task(state, task) {
         return reason;
     }
     let end_message = state.explain_end(task, &task.status.message);

@@ -4,13 +4,13 @@
 //! An object whose stack is unknown is attributed to `RUN_STACK`, the built-in stack of single containers.
 
 use std::collections::BTreeMap;
-use wharf_cluster::{
+use wharf_engine::redact_lifecycle;
+use wharf_model::{MASK, RUN_STACK, mask_volume_options};
+use wharf_proto::v1;
+use wharf_replicated::{
     access::{Action, Rights, Subject, find_service_owner, is_permitted_for, mask_labels},
-    model::{MASK, RUN_STACK, mask_volume_options},
     state::State,
 };
-use wharf_engine::redact_lifecycle;
-use wharf_proto::v1;
 
 /// Returns whether an object belongs to a stack that the user may read, or an admin shares it with such a
 /// stack.

@@ -6,15 +6,15 @@ use super::{
 };
 use crate::core::Core;
 use std::collections::{BTreeMap, BTreeSet};
-use wharf_cluster::{
+use wharf_model as model;
+use wharf_proto::v1;
+use wharf_replicated::{
     access::{Rights, Subject, find_volume_owner},
     backup::{BackupPlace, find_backup_place, find_backup_policy, has_default_backups},
     csi::plan_volume,
     directories::{list_companions, list_inner_volumes, list_nested_volumes},
-    model,
     state::{KnownCopy, State, VolumeUsers},
 };
-use wharf_proto::v1;
 
 impl View for v1::Volume {
     fn select(filter: &Filter, _: &Core, state: &State) -> impl Iterator<Item = (SortKey, Self)> {

@@ -38,12 +38,13 @@ use crate::{
         sources::forges::webhooks,
     },
 };
-use wharf_cluster::{ids::NodeId, routing::runs_proxy};
 use wharf_console::{
     login::{confirm_logout, serve_asset, show_login},
     refuse_request,
 };
 use wharf_identity::Throttle;
+use wharf_leader::routing::runs_proxy;
+use wharf_model::ids::NodeId;
 use wharf_proto::v1::EngineData;
 
 /// Cookie with the secret of a login session. The prefix `__Host-` keeps other hosts of the domain from

@@ -20,14 +20,14 @@ use crate::{
     base::clock,
     core::{Core, propose::WriteError},
 };
-use wharf_cluster::{
+use wharf_identity::{Identity, Role, TokenSecret};
+use wharf_model::{AccessKind, AccessValue, AccountKind, ConsoleSession, HolderRole};
+use wharf_proto::{missing_error, v1::ConsoleLink};
+use wharf_replicated::{
     access::Action,
     command::Command,
-    model::{AccessKind, AccessValue, AccountKind, ConsoleSession, HolderRole},
     state::{Rejection, State},
 };
-use wharf_identity::{Identity, Role, TokenSecret};
-use wharf_proto::{missing_error, v1::ConsoleLink};
 
 /// Longest duration of a login in seconds.
 pub(super) const SESSION_SECONDS: u64 = 12 * 3600;

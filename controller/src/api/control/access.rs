@@ -9,14 +9,7 @@ use crate::{
     access::{Call, refuse, write_request::write},
     features::login::try_provider,
 };
-use wharf_cluster::{
-    access::{
-        Action, Rights, Usage, find_service_owner, list_missing_limits, list_missing_permits, measure_usage,
-    },
-    command::Command,
-    model::{AccessKind, AccessRecord, AccessValue, Quota, StackPattern},
-    state::State,
-};
+use wharf_model::{AccessKind, AccessRecord, AccessValue, Quota, StackPattern};
 use wharf_proto::{
     convert::{convert_access_record, parse_access_kind},
     missing_error,
@@ -24,6 +17,13 @@ use wharf_proto::{
         self, GetRightsRequest, GetRightsResponse, ListAccessRequest, ListAccessResponse,
         RemoveAccessRequest, StoreAccessRequest, WriteResponse, access_record::Value,
     },
+};
+use wharf_replicated::{
+    access::{
+        Action, Rights, Usage, find_service_owner, list_missing_limits, list_missing_permits, measure_usage,
+    },
+    command::Command,
+    state::State,
 };
 
 /// Lists records. Non-admin users get the permits and quotas of their stacks.

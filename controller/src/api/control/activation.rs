@@ -3,8 +3,8 @@
 use tonic::Status;
 
 use crate::access::{Call, write_request::write};
-use wharf_cluster::command::Command;
 use wharf_proto::v1::{ActivateClusterRequest, WriteResponse};
+use wharf_replicated::command::Command;
 
 /// Lets the cluster act on the outside world. Changes nothing if it does that already.
 pub(super) async fn activate(call: &Call, request: ActivateClusterRequest) -> Result<WriteResponse, Status> {

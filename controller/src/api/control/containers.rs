@@ -28,19 +28,22 @@ use crate::{
     },
     leader::offload::run_decision,
 };
-use wharf_cluster::{
-    command::Command,
+use wharf_leader::scheduler::choose_container_node;
+use wharf_model as model;
+use wharf_model::{
+    Mode, RUN_STACK, RestartCondition, RestartPolicy, ServiceName, ServiceSpec, TaskTemplate,
     ids::{NodeId, RequestId, ServiceId},
     local_name::{creating_node, stored_name},
-    model::{self, Mode, RUN_STACK, RestartCondition, RestartPolicy, ServiceName, ServiceSpec, TaskTemplate},
-    scheduler::choose_container_node,
-    state::{Reply, State},
 };
 use wharf_proto::{
     attach_advice,
     convert::{check_container_name, check_container_request},
     missing_error,
     v1::{CreateContainerRequest, CreateContainerResponse, RenameContainerRequest, WriteResponse},
+};
+use wharf_replicated::{
+    command::Command,
+    state::{Reply, State},
 };
 use wharf_units::CommandLine;
 

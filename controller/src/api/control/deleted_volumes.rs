@@ -9,15 +9,15 @@ use crate::access::{
     Call, refuse,
     write_request::{Lookup, look_up, write},
 };
-use wharf_cluster::{
-    access::{Action, Subject},
-    command::Command,
-    model::{Custody, DeletedVolume},
-    state::State,
-};
+use wharf_model::{Custody, DeletedVolume};
 use wharf_proto::{
     convert::check_volume_name,
     v1::{self, EraseVolumeRequest, ListDeletedVolumesRequest, UndeleteVolumeRequest, WriteResponse},
+};
+use wharf_replicated::{
+    access::{Action, Subject},
+    command::Command,
+    state::State,
 };
 
 /// Longest wait for nodes that are still putting the data of a volume aside.

@@ -7,15 +7,13 @@ use crate::{
     core::propose::WriteError,
     leader::offload::run_preview,
 };
-use wharf_cluster::{
-    model::TaskState,
-    preview::{
-        DrainedTask, Fate, Outage, OutageCause, Pace, PlannedMove, Sleeper, list_drain_outages,
-        list_interrupted_services, list_possible_outages, plan_drain,
-    },
-    state::{Rejection, State},
+use wharf_leader::preview::{
+    DrainedTask, Fate, Outage, OutageCause, Pace, PlannedMove, Sleeper, list_drain_outages,
+    list_interrupted_services, list_possible_outages, plan_drain,
 };
+use wharf_model::TaskState;
 use wharf_proto::v1::{self, PlanDrainRequest, PlanDrainResponse, PlannedVolumeMove, drained_task};
+use wharf_replicated::state::{Rejection, State};
 
 pub(super) async fn plan(call: &Call, request: &PlanDrainRequest) -> Result<PlanDrainResponse, Status> {
     let node = find_node(call, &request.node)?;

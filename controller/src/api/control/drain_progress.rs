@@ -8,13 +8,13 @@ use crate::{
     access::{Call, write_request::find_node_in},
     leader::offload::run_in_place,
 };
-use wharf_cluster::{
+use wharf_leader::orchestrator::follow_drain;
+use wharf_model::{
+    Availability, Mode, Node, NodeState, STOP_OVERHEAD, Service, TaskState,
     ids::{TaskId, Timestamp, to_millis},
-    model::{Availability, Mode, Node, NodeState, STOP_OVERHEAD, Service, TaskState},
-    orchestrator::follow_drain,
-    state::State,
 };
 use wharf_proto::v1::{DrainProgress, GetDrainRequest, StrandedService};
+use wharf_replicated::state::State;
 
 /// Time within which the leader creates the successors of the tasks of a lost node.
 const REPLACEMENT_TIME: Duration = Duration::from_secs(1);

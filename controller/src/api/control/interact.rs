@@ -42,13 +42,13 @@ use crate::{
 };
 use relay::{Attachment, Relay};
 use target::InteractionTarget;
-use wharf_cluster::{
-    access::{Action, Rights, find_service_owner},
-    state::State,
-};
 use wharf_proto::{
     interact,
     v1::{ClientFrame, Interaction, ServerFrame, client_frame, interaction, server_frame},
+};
+use wharf_replicated::{
+    access::{Action, Rights, find_service_owner},
+    state::State,
 };
 
 /// Capacity of the queue of frames to the client.

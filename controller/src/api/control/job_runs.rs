@@ -4,11 +4,12 @@ use tonic::Status;
 
 use super::stacks::parse_service_name;
 use crate::access::{Call, write_request::write};
-use wharf_cluster::{command::Command, model::check_values};
+use wharf_model::check_values;
 use wharf_proto::{
     convert::check_count,
     v1::{CancelRunsRequest, StartRunRequest, WriteResponse},
 };
+use wharf_replicated::command::Command;
 
 pub(super) async fn start_run(call: &Call, request: StartRunRequest) -> Result<WriteResponse, Status> {
     let service = parse_service_name(&request.service)?;

@@ -28,8 +28,9 @@ use crate::{
     replica::Changes,
 };
 use task::TaskLog;
-use wharf_cluster::{access::Action, ids::TaskId, state::State};
+use wharf_model::ids::TaskId;
 use wharf_proto::v1::{LogEntry, LogsRequest, RemovedLog, RemovedLogs};
+use wharf_replicated::{access::Action, state::State};
 
 /// Capacity of the queue of lines to the client.
 const QUEUE_CAPACITY: usize = 256;

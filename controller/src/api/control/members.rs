@@ -16,11 +16,12 @@ use crate::{
     leader::decide::membership::{check_can_stop_voting, is_reachable, matches_table},
     raft::{RaftStatus, TransferError},
 };
-use wharf_cluster::{command::Command, error::Obstacle, ids::ControllerId, model::Controller, state::State};
+use wharf_model::{Controller, error::Obstacle, ids::ControllerId};
 use wharf_proto::missing_error;
 use wharf_proto::v1::{
     RemoveControllerRequest, SetControllerVotesRequest, TransferLeadershipRequest, WriteResponse,
 };
+use wharf_replicated::{command::Command, state::State};
 
 /// Longest time that a request waits for the Raft group to change.
 const GROUP_CHANGE_TIMEOUT: Duration = Duration::from_secs(5);

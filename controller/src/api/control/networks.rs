@@ -9,13 +9,7 @@ use crate::access::{
     Call,
     write_request::{Lookup, look_up, write},
 };
-use wharf_cluster::{
-    access::label_with_stack,
-    command::Command,
-    ids::TaskId,
-    model::{AddressRange, Subnet},
-    state::State,
-};
+use wharf_model::{AddressRange, Subnet, ids::TaskId};
 use wharf_proto::{
     convert::{check_aliases, check_count, check_stored_network_name, convert_network_spec, parse_address},
     v1::{
@@ -23,6 +17,7 @@ use wharf_proto::{
         SetSubnetPoolRequest, SubnetPool, WriteResponse,
     },
 };
+use wharf_replicated::{access::label_with_stack, command::Command, state::State};
 
 pub(super) async fn create(call: &Call, request: CreateNetworkRequest) -> Result<WriteResponse, Status> {
     check_stored_network_name(&request.name)?;

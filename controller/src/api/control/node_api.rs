@@ -29,7 +29,6 @@ use crate::{
     features::plans::check_container_start,
 };
 use local_names::find_volume_name;
-use wharf_cluster::{access::Rights, state::State};
 use wharf_proto::convert::check_volume_name;
 use wharf_proto::v1::{
     CheckStartRequest, CheckStartResponse, ConnectTaskRequest, CreateContainerRequest,
@@ -38,6 +37,7 @@ use wharf_proto::v1::{
     WatchResponse, WriteResponse,
     node_api_server::{NodeApi, NodeApiServer},
 };
+use wharf_replicated::{access::Rights, state::State};
 
 /// Handles requests of agents on behalf of the users of their Docker sockets.
 pub struct NodeService {

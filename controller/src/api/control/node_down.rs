@@ -12,13 +12,12 @@ use crate::{
     features::volume_jobs::change_csi_record,
     leader::dispatcher::require_sessions,
 };
-use wharf_cluster::{
-    command::Command,
-    csi::give_up_nodes,
+use wharf_model::{
+    NodeState, Task,
     ids::{NodeId, TaskId},
-    model::{NodeState, Task},
 };
 use wharf_proto::v1::{DeclareNodesDownRequest, WriteResponse};
+use wharf_replicated::{command::Command, csi::give_up_nodes};
 
 /// Largest number of nodes in one request.
 const MAX_NODES: usize = 10_000;

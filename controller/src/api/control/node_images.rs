@@ -20,16 +20,13 @@ use crate::{
         dispatcher::{Sessions, require_sessions},
     },
 };
-use wharf_cluster::{
-    access::{Action, check_registry_call},
-    ids::NodeId,
-    model::{Node, NodeState, image_registry},
-};
+use wharf_model::{Node, NodeState, ids::NodeId, image_registry};
 use wharf_proto::missing_error;
 use wharf_proto::v1::{
     NodeImagesReply, NodeImagesRequest, StreamData, node_images_reply::Reply, node_images_request::What,
     open_stream, stream_data::Data,
 };
+use wharf_replicated::access::{Action, check_registry_call};
 
 /// Capacity of the queue of replies to the client.
 const QUEUE_CAPACITY: usize = 64;

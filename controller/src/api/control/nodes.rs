@@ -11,20 +11,19 @@ use crate::{
     },
     leader::offload::run_preview,
 };
-use wharf_cluster::{
-    command::Command,
-    ids::NodeId,
-    model::Availability,
-    preview::preview_drain,
-    state::{OUTSIDE_LABEL, State, parse_outside_label},
-    trust::TRUST_LABEL,
-};
+use wharf_leader::preview::preview_drain;
+use wharf_model::{Availability, ids::NodeId};
 use wharf_proto::{
     convert::parse_availability,
     v1::{
         ForgetNodeCopiesRequest, ReplaceNodeRequest, SetAvailabilityRequest, SetNodeLabelsRequest,
         StrandedService, WriteResponse,
     },
+};
+use wharf_replicated::{
+    command::Command,
+    state::{OUTSIDE_LABEL, State, parse_outside_label},
+    trust::TRUST_LABEL,
 };
 
 /// Largest number of labels that one request changes.

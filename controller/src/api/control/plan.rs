@@ -11,8 +11,9 @@ use crate::{
     },
     leader::dispatcher::require_sessions,
 };
-use wharf_cluster::{command::Command, ids::RequestId, state::State};
+use wharf_model::ids::RequestId;
 use wharf_proto::v1::{PlanStackRequest, PlanStackResponse, PlannedOmission};
+use wharf_replicated::{command::Command, state::State};
 
 /// Returns what applying the requested spec would change, without changing anything.
 pub(super) async fn plan_stack(call: &Call, request: PlanStackRequest) -> Result<PlanStackResponse, Status> {

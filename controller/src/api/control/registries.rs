@@ -6,11 +6,12 @@ use crate::{
     access::{Call, write_request::write},
     features::registry_replicas::plan_takeover,
 };
-use wharf_cluster::{command::Command, model::DOCKER_HUB};
+use wharf_model::DOCKER_HUB;
 use wharf_proto::{
     convert::{check_login, check_registry_host},
     v1::{LogInRequest, LogOutRequest, RemoveRegistryRequest, SetRegistryRequest, WriteResponse},
 };
+use wharf_replicated::command::Command;
 
 /// Largest number of mirrors of a registry.
 const MAX_MIRRORS: usize = 16;

@@ -11,11 +11,9 @@ use crate::{
     features::registry_lookup::{ask_node, choose_nodes},
     leader::dispatcher::Sessions,
 };
-use wharf_cluster::{
-    ids::NodeId,
-    registry_refill::{RefilledImage, plan_refill},
-};
 use wharf_image::ImageName;
+use wharf_leader::registry_refill::{RefilledImage, plan_refill};
+use wharf_model::ids::NodeId;
 use wharf_proto::v1::{
     CopyImage, NodeImagesReply, RefillRegistry, node_images_reply::Reply, node_images_request::What,
 };

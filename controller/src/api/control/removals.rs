@@ -11,18 +11,16 @@ use crate::{
     },
     leader::offload::run_preview,
 };
-use wharf_cluster::{
-    command::Command,
-    handlers::check_command,
+use wharf_leader::removal::{Evacuation, Loss, LossKind, Removal, list_losses, list_replica_losses};
+use wharf_model::{
+    BackupResult,
     ids::{NodeId, Timestamp},
-    model::BackupResult,
-    removal::{Evacuation, Loss, LossKind, Removal, list_losses, list_replica_losses},
-    state::State,
 };
 use wharf_problems::read_backup_warnings;
 use wharf_proto::v1::{
     self, PlanRemovalRequest, RemovalPlan, RemoveNodeRequest, WriteResponse, plan_removal_request::Target,
 };
+use wharf_replicated::{command::Command, handlers::check_command, state::State};
 use wharf_units::CommandLine;
 
 /// Largest number of losses that a refusal names. It travels in a header, whose size is limited.

@@ -11,15 +11,11 @@ use crate::access::{
     Call,
     write_request::{Lookup, look_up, write},
 };
-use wharf_cluster::{
-    command::Command,
-    ids::TaskId,
-    model::{DesiredState, Service},
-    scheduler::check_successor_placement,
-    state::State,
-};
+use wharf_leader::scheduler::check_successor_placement;
+use wharf_model::{DesiredState, Service, ids::TaskId};
 use wharf_proto::v1::{RestartTasksRequest, WriteResponse};
 use wharf_proto::{attach_advice, missing_error};
+use wharf_replicated::{command::Command, state::State};
 use wharf_units::CommandLine;
 
 /// Largest number of tasks in one request.

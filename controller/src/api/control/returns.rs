@@ -10,19 +10,19 @@ use crate::{
         points::{describe_return, to_names},
     },
 };
-use wharf_cluster::{
+use wharf_leader::releases::{
+    list_kept_by_plan,
+    points::{ReturnPlan, find_return_offer, plan_return},
+};
+use wharf_model::{DataId, ReleaseOrigin};
+use wharf_proto::attach_advice;
+use wharf_proto::v1::{DataReturn, PlanUndoRequest, UndoPlan};
+use wharf_replicated::{
     access::{Action, Privilege, Refusal, Rights, check_privilege, find_volume_owner, record_undo_author},
     backup::check_path_permit,
     command::Rollback,
-    model::{DataId, ReleaseOrigin},
-    releases::{
-        list_kept_by_plan,
-        points::{ReturnPlan, find_return_offer, plan_return},
-    },
     state::{Rejection, State},
 };
-use wharf_proto::attach_advice;
-use wharf_proto::v1::{DataReturn, PlanUndoRequest, UndoPlan};
 use wharf_units::CommandLine;
 
 /// Plans the return of a stack for a caller who may deploy it. `stack` is empty if the request names a

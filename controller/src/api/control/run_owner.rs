@@ -8,11 +8,10 @@ use std::collections::BTreeMap;
 use tonic::{Code, Status};
 
 use crate::access::{Call, audit::describe_command};
-use wharf_cluster::{
+use wharf_model::{RUN_STACK, ServiceName, ServiceSpec, VolumeSpec, ids::RequestId};
+use wharf_replicated::{
     access::{STACK_LABEL, SocketUpdate, find_labelled_stack, find_service_owner, label_with_stack},
     command::Command,
-    ids::RequestId,
-    model::{RUN_STACK, ServiceName, ServiceSpec, VolumeSpec},
 };
 
 /// Completes the spec of a new container with its author, and with the rights that it has through a mounted

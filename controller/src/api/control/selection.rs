@@ -18,15 +18,15 @@ use crate::{
     leader::offload,
     replica::Change,
 };
-use wharf_cluster::{
-    access::{Action, Rights, find_service_owner},
-    event::Event,
-    ids::ServiceId,
-    model,
-    state::State,
-};
+use wharf_model as model;
+use wharf_model::ids::ServiceId;
 use wharf_proto::missing_error;
 use wharf_proto::v1::{GetRequest, Kind, Object};
+use wharf_replicated::{
+    access::{Action, Rights, find_service_owner},
+    event::Event,
+    state::State,
+};
 
 /// Largest number of names in one request.
 const MAX_NAMES: usize = 1000;

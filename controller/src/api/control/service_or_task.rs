@@ -5,10 +5,12 @@ use std::sync::Arc;
 use tonic::Status;
 use wharf_proto::missing_error;
 
-use wharf_cluster::{
-    access::{Action, Rights, find_service_owner},
+use wharf_model::{
+    RUN_STACK, Task, TaskState,
     ids::{ServiceId, TaskId},
-    model::{RUN_STACK, Task, TaskState},
+};
+use wharf_replicated::{
+    access::{Action, Rights, find_service_owner},
     state::State,
 };
 
@@ -74,11 +76,8 @@ pub(super) fn has_container(task: &Task) -> bool {
 pub(super) mod tests {
     use super::*;
     use crate::base::test_commands::{apply_shop, create_task, execute};
-    use wharf_cluster::{
-        command::{Command, NewTask, TaskReport},
-        ids::Timestamp,
-        model::{DesiredState, Mode, NodeDescription, NodeState, ServiceSpec, Slot},
-    };
+    use wharf_model::{DesiredState, Mode, NodeDescription, NodeState, ServiceSpec, Slot, ids::Timestamp};
+    use wharf_replicated::command::{Command, NewTask, TaskReport};
 
     fn report(state: &mut State, task: TaskId, reached: TaskState) {
         let report = TaskReport {

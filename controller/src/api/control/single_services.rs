@@ -18,15 +18,15 @@ use crate::{
         kept_settings::{keep_allowed_sources, keep_container_settings},
     },
 };
-use wharf_cluster::{
-    access::{SocketUpdate, find_operation},
-    command::Command,
-    model::{Mode, ServiceName, ServiceSpec},
-    state::{Reply, State},
-};
+use wharf_model::{Mode, ServiceName, ServiceSpec};
 use wharf_proto::{
     convert::check_service_name,
     v1::{ApplyServiceRequest, ApplyServiceResponse, PlanStackResponse},
+};
+use wharf_replicated::{
+    access::{SocketUpdate, find_operation},
+    command::Command,
+    state::{Reply, State},
 };
 
 /// Creates a service, or changes it if it exists.

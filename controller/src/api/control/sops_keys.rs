@@ -16,16 +16,16 @@ use std::collections::BTreeMap;
 use tonic::Status;
 
 use crate::access::{Call, refuse, write_request::write};
-use wharf_cluster::{
-    access::{Action, STACK_LABEL},
-    command::Command,
-    model::{AuditEntry, FileKind},
-    state::State,
-};
+use wharf_model::{AuditEntry, FileKind};
 use wharf_proto::{
     attach_advice,
     convert::check_file_name,
     v1::{GetRecipientRequest, GetRecipientResponse, SopsKey, UnlockFileRequest, UnlockFileResponse},
+};
+use wharf_replicated::{
+    access::{Action, STACK_LABEL},
+    command::Command,
+    state::State,
 };
 use wharf_sops::Identity;
 use wharf_units::CommandLine;

@@ -2,8 +2,9 @@
 
 use tonic::Status;
 
-use wharf_cluster::{local_name::creating_node, model::ContainerSpec, state::State};
+use wharf_model::{ContainerSpec, local_name::creating_node};
 use wharf_proto::missing_error;
+use wharf_replicated::state::State;
 
 /// Fails if a container mounts a missing volume of a node's own Docker socket. The stored name of such a
 /// volume includes the node (`creating_node`), and only the users of that node can create it.
@@ -17,10 +18,7 @@ pub(super) fn check_local_volumes(state: &State, container: &ContainerSpec) -> R
 
 /// Sets the current versions of the secrets and configs that a single container (`wharf run` or `docker run`)
 /// uses.
-pub(super) fn set_file_versions(
-    state: &State,
-    files: &mut [wharf_cluster::model::FileUse],
-) -> Result<(), Status> {
+pub(super) fn set_file_versions(state: &State, files: &mut [wharf_model::FileUse]) -> Result<(), Status> {
     for file in files {
         let kind = file.kind;
         let name = &file.source;

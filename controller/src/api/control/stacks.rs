@@ -17,20 +17,15 @@ use crate::{
         projects,
     },
 };
-use wharf_cluster::{
-    access::Action,
-    command::Command,
-    ids::Millis,
-    model::{ServiceName, Switch},
-    preview::describe_scale_down,
-    state::State,
-};
+use wharf_leader::preview::describe_scale_down;
+use wharf_model::{ServiceName, Switch, ids::Millis};
 use wharf_proto::attach_advice;
 use wharf_proto::v1::{
     ApplyStackRequest, PlannedNote, PromoteRolloutRequest, RemoveServiceRequest, RemoveStackRequest,
     ReportBuildRequest, RestartServiceRequest, RestartServicesRequest, ScaleServicesRequest,
     SwitchServicesRequest, WriteResponse,
 };
+use wharf_replicated::{access::Action, command::Command, state::State};
 use wharf_units::CommandLine;
 
 /// Largest number of services that one request names.

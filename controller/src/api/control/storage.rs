@@ -11,12 +11,7 @@ use crate::{
     },
     core::Core,
 };
-use wharf_cluster::{
-    access::{Action, STACK_LABEL, Subject, find_labelled_stack, label_with_stack},
-    command::Command,
-    model::{DataId, NoticeId, RUN_STACK, ServiceName},
-    state::State,
-};
+use wharf_model::{DataId, NoticeId, RUN_STACK, ServiceName};
 use wharf_proto::{
     convert::{
         check_content, check_file_name, check_labels, check_stored_volume_name, convert_volume_spec,
@@ -26,6 +21,11 @@ use wharf_proto::{
         CreateVolumeRequest, DismissNoticeRequest, LabelFileRequest, RemoveFileRequest, RemoveVolumeRequest,
         StoreFileRequest, UseVolumeRequest, WriteResponse,
     },
+};
+use wharf_replicated::{
+    access::{Action, STACK_LABEL, Subject, find_labelled_stack, label_with_stack},
+    command::Command,
+    state::State,
 };
 
 /// Largest number of labels of a secret or config.

@@ -4,10 +4,8 @@
 use std::time::Duration;
 
 use crate::core::Core;
-use wharf_cluster::{
-    model::{DesiredState, Task, TaskState},
-    state::State,
-};
+use wharf_model::{DesiredState, Task, TaskState};
+use wharf_replicated::state::State;
 
 /// Longest time that a request waits for a task to get its image and start.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -42,9 +40,9 @@ pub(super) async fn wait_while(core: &Core, is_waiting: impl Fn(&State) -> bool)
 #[cfg(test)]
 mod tests {
     use super::*;
-    use wharf_cluster::{
+    use wharf_model::{
+        Slot, TaskStatus,
         ids::{ServiceId, TaskId, Timestamp},
-        model::{Slot, TaskStatus},
     };
 
     #[test]

@@ -12,8 +12,9 @@ use crate::{
     base::clock::millis,
     leader::LoopControl,
 };
-use wharf_cluster::{command::Command, ids::Timestamp};
+use wharf_model::ids::Timestamp;
 use wharf_proto::v1::{ResetTimeRequest, ResetTimeResponse};
+use wharf_replicated::command::Command;
 
 /// Smallest lead of the cluster's time that is taken back. A smaller lead disappears within minutes.
 const MIN_LEAD: Duration = Duration::from_secs(60);

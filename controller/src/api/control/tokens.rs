@@ -7,12 +7,13 @@ use crate::{
     base::clock,
     core::{Core, authority::get_join_token, propose::parse_request_id},
 };
-use wharf_cluster::{command::Command, model::JoinRole, state::State};
 use wharf_identity::TokenSecret;
+use wharf_model::JoinRole;
 use wharf_proto::{
     convert::parse_join_role,
     v1::{RotateTokenRequest, ShowTokenRequest, TokenResponse},
 };
+use wharf_replicated::{command::Command, state::State};
 
 pub(super) async fn show(core: &Core, request: &ShowTokenRequest) -> Result<TokenResponse, Status> {
     let role = parse_join_role(&request.role)?;

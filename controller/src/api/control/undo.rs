@@ -1,4 +1,4 @@
-//! Takes back a release of a stack, or the update of one service. `wharf_cluster::releases` plans the
+//! Takes back a release of a stack, or the update of one service. `wharf_leader::releases` plans the
 //! rollback, and the command carries the result, so the caller's rights are checked on exactly what returns.
 
 use tonic::Status;
@@ -17,20 +17,20 @@ use crate::{
     core::propose::{WriteError, parse_request_id},
     features::plans::{Change, needs_consent},
 };
-use wharf_cluster::{
-    access::{Action, record_undo_author},
-    command::{Command, Rollback},
-    handlers::check_command,
-    model::{AuditEntry, Progress, ReleaseOrigin, ServiceName},
-    releases::{
-        check_service_undo, create_undo, find_undo_risk, list_kept_by_plan, plan_acceptance,
-        plan_service_undo, plan_stack_acceptance, plan_stack_undo, points::check_no_automatic_return,
-    },
-    state::{Rejection, State},
+use wharf_leader::releases::{
+    check_service_undo, create_undo, find_undo_risk, list_kept_by_plan, plan_acceptance, plan_service_undo,
+    plan_stack_acceptance, plan_stack_undo, points::check_no_automatic_return,
 };
+use wharf_model::{AuditEntry, Progress, ReleaseOrigin, ServiceName};
 use wharf_proto::{
     remarks::NoteKind,
     v1::{PlanUndoRequest, PlannedNote, UndoPlan, UndoRolloutRequest, WriteResponse},
+};
+use wharf_replicated::{
+    access::{Action, record_undo_author},
+    command::{Command, Rollback},
+    handlers::check_command,
+    state::{Rejection, State},
 };
 
 /// Object that a request takes back.

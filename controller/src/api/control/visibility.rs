@@ -4,12 +4,12 @@ pub(super) use crate::access::views::is_visible;
 
 use crate::access::{refuse, views};
 use tonic::Status;
-use wharf_cluster::{
+use wharf_model::Service;
+use wharf_proto::v1;
+use wharf_replicated::{
     access::{Action, Rights, find_service_owner},
-    model::Service,
     state::State,
 };
-use wharf_proto::v1;
 
 /// Converts a service for the response to a write, if the client may read its values. This is checked here,
 /// because a repeated request is answered without authorizing its command again, and the client may have lost

@@ -28,8 +28,8 @@ use crate::{
     leader::offload,
     replica::Changes,
 };
-use wharf_cluster::state::State;
 use wharf_proto::v1::{GetRequest, Kind, Object, WatchResponse, watch_response};
+use wharf_replicated::state::State;
 
 /// Capacity of the queue of changes to the client. While it is full, the watcher waits and merges changes.
 const QUEUE_CAPACITY: usize = 64;

@@ -23,9 +23,10 @@ use crate::{
     base::clock,
     core::Core,
 };
-use wharf_cluster::{access::Rights, docker_socket::CLUSTER_SOCKET, ids::TaskId};
 use wharf_engine::{Engine, Scope, refuse_connection, serve_connection};
 use wharf_identity::{CredentialsCell, Identity, IdentityError, Peer, Role};
+use wharf_model::{docker_socket::CLUSTER_SOCKET, ids::TaskId};
+use wharf_replicated::access::Rights;
 
 /// Time without a connection after which the commands and events of a client are forgotten.
 const IDLE_TIME: Duration = Duration::from_secs(10 * 60);

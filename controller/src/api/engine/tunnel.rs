@@ -11,13 +11,13 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::Endpoint;
 use crate::{access::gate::Caller, api::tunnel::open_tunnel, core::Core};
-use wharf_cluster::{
+use wharf_engine::refuse_connection;
+use wharf_model::ids::{NodeId, TaskId};
+use wharf_proto::v1::{EngineData, engine_api_server::EngineApi};
+use wharf_replicated::{
     access::{Rights, find_socket_rights},
-    ids::{NodeId, TaskId},
     state::State,
 };
-use wharf_engine::refuse_connection;
-use wharf_proto::v1::{EngineData, engine_api_server::EngineApi};
 
 /// Interval at which the controller checks whether the container of an open connection is still on its node.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

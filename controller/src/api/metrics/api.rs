@@ -15,9 +15,9 @@ use crate::{
     core::Core,
     leader::dispatcher::{Dispatcher, Sessions},
 };
-use wharf_cluster::{ids::NodeId, model::Controller};
 use wharf_identity::CredentialsCell;
 use wharf_metrics::{Labels, Page};
+use wharf_model::{Controller, ids::NodeId};
 use wharf_proto::v1::{
     ClusterUsage, ControllerMetrics, GetMetricsRequest, ListProblemsRequest, NodeUsage, Problems,
     metrics_api_client::MetricsApiClient, metrics_api_server::MetricsApi, open_stream, stream_data::Data,

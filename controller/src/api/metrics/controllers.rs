@@ -3,9 +3,10 @@
 use std::{path::Path, time::UNIX_EPOCH};
 
 use crate::{base::instruments, core::Core, peers::transport::OWN_VERSION};
-use wharf_cluster::{ids::ControllerId, state::State};
 use wharf_identity::Credentials;
 use wharf_metrics::{Labels, Page};
+use wharf_model::ids::ControllerId;
+use wharf_replicated::state::State;
 
 /// Returns the value of the label `controller`. A new controller can have the name of the one that it
 /// replaces, but their series must differ. So the later one gets its id appended: `NAME (ID)`.

@@ -30,13 +30,13 @@ use crate::{
     base::clock,
     features::{login::find_token_account, sources::forges::webhooks},
 };
-use wharf_cluster::{
-    access::{Action, Rights},
-    state::State,
-};
 use wharf_identity::{Protocols, Role, Throttle, TlsError, TlsPorts, server_config};
 use wharf_metrics::{Labels, Page};
 use wharf_proto::v1::ClusterUsage;
+use wharf_replicated::{
+    access::{Action, Rights},
+    state::State,
+};
 
 /// Longest wait for the current state. Without it, readers still get the metrics of the controllers, which
 /// show the cause.

@@ -1,13 +1,13 @@
 //! Series of nodes: their state in the cluster, and the counters of their machines and containers.
 
-use wharf_cluster::{
-    access::{Action, Rights, Subject, find_service_owner},
-    model::{Availability, Node, NodeState, RUN_STACK, Slot},
-    state::State,
-};
 use wharf_engine::SwarmTask;
 use wharf_metrics::{Container, Labels, Page, add_container, add_machine, to_seconds};
+use wharf_model::{Availability, Node, NodeState, RUN_STACK, Slot};
 use wharf_proto::v1::NodeUsage;
+use wharf_replicated::{
+    access::{Action, Rights, Subject, find_service_owner},
+    state::State,
+};
 
 /// Adds a node. `usage` is `None` if its agent has not answered.
 pub(super) fn add_node(

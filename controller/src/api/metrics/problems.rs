@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use wharf_cluster::access::Rights;
 use wharf_metrics::{Labels, Page};
 use wharf_problems::{Severity, may_read};
 use wharf_proto::v1::Problem;
+use wharf_replicated::access::Rights;
 
 /// Label values of one series.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]

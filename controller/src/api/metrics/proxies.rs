@@ -2,17 +2,16 @@
 
 use std::{cell::LazyCell, collections::BTreeMap};
 
-use wharf_cluster::{
-    access::{Action, Rights},
-    ids::Timestamp,
-    model::Issuer,
-    routing::{
-        Routing,
-        certificates::{expires_soon, list_wanted},
-    },
-    state::State,
+use wharf_leader::routing::{
+    Routing,
+    certificates::{expires_soon, list_wanted},
 };
 use wharf_metrics::{Labels, Page};
+use wharf_model::{Issuer, ids::Timestamp};
+use wharf_replicated::{
+    access::{Action, Rights},
+    state::State,
+};
 use wharf_routes::control::{Counters, DURATION_BUCKETS, RequestCounts, RequestKind};
 
 use crate::access::views::listings::describe_routes;

@@ -3,13 +3,12 @@
 mod stored_texts;
 
 use crate::access::views::count_tasks;
-use wharf_cluster::{
+use wharf_metrics::{Labels, Page, to_seconds};
+use wharf_model::{ContainerHealth, ExecutionState, RUN_STACK, Service, Task, TaskState, ids::Timestamp};
+use wharf_replicated::{
     access::{Action, Rights, Subject, find_service_owner},
-    ids::Timestamp,
-    model::{ContainerHealth, ExecutionState, RUN_STACK, Service, Task, TaskState},
     state::State,
 };
-use wharf_metrics::{Labels, Page, to_seconds};
 
 /// Adds the services and volumes that a reader may see.
 pub(super) fn add_services(page: &mut Page, state: &State, rights: &Rights, now: Timestamp) {
@@ -164,7 +163,7 @@ fn find_exit_reason(task: &Task) -> Option<&'static str> {
 
 fn add_backups(page: &mut Page, state: &State, rights: &Rights) {
     for volume in
-        state.volumes().filter(|volume| wharf_cluster::backup::find_backup_policy(state, volume).is_some())
+        state.volumes().filter(|volume| wharf_replicated::backup::find_backup_policy(state, volume).is_some())
     {
         let stack = Subject::Volume(&volume.name).find_owner(state).unwrap_or(RUN_STACK);
         if rights.allows(Action::Read, stack) {

@@ -4,9 +4,9 @@ use std::net::{IpAddr, SocketAddr};
 
 use serde_json::{Value, json};
 
-use wharf_cluster::{
+use wharf_model::{ContainerSpec, NetworkMode, Protocol, Task, TaskState};
+use wharf_replicated::{
     access::{Action, Rights, find_service_owner},
-    model::{ContainerSpec, NetworkMode, Protocol, Task, TaskState},
     state::State,
 };
 

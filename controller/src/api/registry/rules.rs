@@ -3,10 +3,11 @@
 
 use tonic::Status;
 
-use wharf_cluster::{model::HolderRole, state::State};
+use wharf_model::HolderRole;
 use wharf_proto::v1::{
     CheckUserRequest, GetImagesInUseRequest, GetMembersRequest, GetRegistriesRequest, ReportReplicaRequest,
 };
+use wharf_replicated::state::State;
 
 /// Subject of a message.
 #[derive(Clone, Copy)]

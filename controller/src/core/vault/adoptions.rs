@@ -4,12 +4,9 @@ use prost::Message;
 use tonic::Status;
 
 use super::Vault;
-use wharf_cluster::{
-    ids::NodeId,
-    model::{Adoption, Blob},
-    state::State,
-};
+use wharf_model::{Adoption, Blob, ids::NodeId};
 use wharf_proto::v1::AdoptionRecord;
+use wharf_replicated::state::State;
 
 /// Returns the additional data that binds an intent to its node and its project.
 fn format_binding(node: NodeId, project: &str) -> String {

@@ -9,14 +9,10 @@ use anyhow::{Result, anyhow, bail};
 use tonic::Status;
 
 use super::Vault;
-use wharf_cluster::{
-    backup::Section,
-    ids::NodeId,
-    model::{BackupHistory, BackupPolicy, Blob, ClusterRepository, DefaultBackups},
-    state::State,
-};
 use wharf_identity::RepositoryKey;
+use wharf_model::{BackupHistory, BackupPolicy, Blob, ClusterRepository, DefaultBackups, ids::NodeId};
 use wharf_proto::v1::{NewClusterRepository, OpenRepository};
+use wharf_replicated::{backup::Section, state::State};
 
 /// Name under which the repository's key is encrypted. No storage credential has this name.
 const KEY: &str = "key";

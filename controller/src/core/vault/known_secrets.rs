@@ -1,11 +1,8 @@
 //! Collects the secret values that the programs of a service may print.
 
 use super::Vault;
-use wharf_cluster::{
-    ids::TaskId,
-    model::{ContainerSpec, FileKind, KnownSecrets, decode_marked_values},
-    state::State,
-};
+use wharf_model::{ContainerSpec, FileKind, KnownSecrets, decode_marked_values, ids::TaskId};
+use wharf_replicated::state::State;
 
 impl Vault {
     /// Returns the secret values of a task's service, in all of its versions. If the task is gone, as after a

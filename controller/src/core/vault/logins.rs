@@ -3,11 +3,9 @@
 use tonic::Status;
 
 use super::Vault;
-use wharf_cluster::{
-    model::{Blob, RegistryLogin},
-    state::State,
-};
+use wharf_model::{Blob, RegistryLogin};
 use wharf_proto::v1;
+use wharf_replicated::state::State;
 
 impl Vault {
     /// Converts a registry login to the form that the state stores, with an encrypted password.

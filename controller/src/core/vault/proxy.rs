@@ -4,11 +4,9 @@
 use tonic::Status;
 
 use super::Vault;
-use wharf_cluster::{
-    model::{Blob, FileKind},
-    state::State,
-};
+use wharf_model::{Blob, FileKind};
 use wharf_proto::v1::{ProxyCertificate, ProxyFile};
+use wharf_replicated::state::State;
 
 /// Purpose of encrypted data. It cannot be decrypted for another purpose.
 #[derive(Clone, Copy, Debug)]

@@ -5,11 +5,9 @@ use prost::Message;
 use tonic::Status;
 
 use super::Vault;
-use wharf_cluster::{
-    model::{Blob, Source, SourceSecret},
-    state::State,
-};
+use wharf_model::{Blob, Source, SourceSecret};
 use wharf_proto::v1::PlanStackResponse;
+use wharf_replicated::state::State;
 
 /// Returns the additional data that binds a secret to its source and its purpose.
 fn format_secret_binding(source: &str, secret: SourceSecret) -> String {

@@ -1,7 +1,7 @@
 //! Limits what a node reports about an adoption to what admins have asked for. Clients act on the result, so
 //! a node that lies can delay its own adoption, but can neither begin one nor turn it around.
 
-use wharf_cluster::model::{Adoption, AdoptionStage};
+use wharf_model::{Adoption, AdoptionStage};
 use wharf_proto::{
     adoption::keep_intent,
     v1::{AdoptionPhase, AdoptionRecord},
@@ -60,7 +60,7 @@ pub(super) fn find_stage(record: &AdoptionRecord) -> (AdoptionStage, bool) {
 
 #[cfg(test)]
 mod tests {
-    use wharf_cluster::{ids::NodeId, model::Blob};
+    use wharf_model::{Blob, ids::NodeId};
 
     use super::*;
 

@@ -13,11 +13,7 @@ use crate::{
     access::{Call, write},
     leader::dispatcher::Sessions,
 };
-use wharf_cluster::{
-    command::{AdoptionChange, Command},
-    ids::NodeId,
-    model::{Adoption, AdoptionStage},
-};
+use wharf_model::{Adoption, AdoptionStage, ids::NodeId};
 use wharf_proto::{
     adoption::{MAX_PLAN_BYTES, remove_spec},
     v1::{
@@ -25,6 +21,7 @@ use wharf_proto::{
         adoption_reply::Reply, adoption_request::Step, open_stream::What, stream_data::Data,
     },
 };
+use wharf_replicated::command::{AdoptionChange, Command};
 
 /// Largest number of records that a node can report in one step.
 const MAX_RECORDS: usize = 1000;

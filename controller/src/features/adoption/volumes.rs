@@ -7,9 +7,9 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use super::relay::Relay;
-use wharf_cluster::command::Command;
 use wharf_proto::attach_advice;
 use wharf_proto::v1::{AdoptedProjects, AdoptionPhase, AdoptionRecord};
+use wharf_replicated::command::Command;
 use wharf_units::CommandLine;
 
 /// Longest wait for a node's report of the volumes that it has got.

@@ -16,17 +16,14 @@ use crate::{
     base::clock,
     core::Core,
 };
-use wharf_cluster::{
-    command::Command,
-    model::{AuditRecord, AuditServer, Blob},
-    state::State,
-};
 use wharf_codec::decode_command;
+use wharf_model::{AuditRecord, AuditServer, Blob};
 use wharf_proto::v1::{
     AuditEntries, AuditEntry, AuditServerStatus, CommitRecordRequest, GetAuditServerRequest,
     ReadAuditRequest, SetAuditServerRequest, WriteResponse,
     audit_api_server::{AuditApi, AuditApiServer},
 };
+use wharf_replicated::{command::Command, state::State};
 use wharf_units::to_utc;
 
 /// Largest number of entries in a message. The largest entries then still fit into one.

@@ -13,7 +13,8 @@ use reqwest::{
 
 use super::{DeliveryError, api::convert_record};
 use crate::core::{Core, propose::WriteError};
-use wharf_cluster::{command::Command, model::AuditServer, state::State};
+use wharf_model::AuditServer;
+use wharf_replicated::{command::Command, state::State};
 use wharf_tls::{
     http::{create_delivery_client, deliver},
     parse_authorities,

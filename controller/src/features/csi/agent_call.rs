@@ -6,16 +6,16 @@ use std::{collections::BTreeMap, time::Duration};
 use anyhow::{Result, anyhow};
 
 use crate::{core::Core, leader::dispatcher::Sessions};
-use wharf_cluster::{
-    csi::{Action, Call, CallError, ErrorKind, choose_default_fs_type, choose_snapshot_options},
-    model::{CsiHandle, CsiOrigin, Volume},
-};
+use wharf_model::{CsiHandle, CsiOrigin, Volume};
 use wharf_proto::{
     convert::convert_csi_reply,
     v1::{
         CsiCall, CsiCreateSnapshot, CsiCreateVolume, CsiMount, CsiNoArguments, CsiSpec, StreamData, csi_call,
         open_stream::What, stream_data::Data,
     },
+};
+use wharf_replicated::csi::{
+    Action, Call, CallError, ErrorKind, choose_default_fs_type, choose_snapshot_options,
 };
 
 /// Interval at which the agent's session is checked during a call. The agent itself limits the time of the

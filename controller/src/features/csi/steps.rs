@@ -19,11 +19,10 @@ use crate::{
     features::volume_jobs::{ResourceLocks, change_csi_record},
     leader::dispatcher::Sessions,
 };
-use wharf_cluster::{
+use wharf_model::{Task, Volume, ids::Timestamp};
+use wharf_replicated::{
     command::Command,
     csi::{Call, Plan, Retries, plan_volume},
-    ids::Timestamp,
-    model::{Task, Volume},
     state::State,
 };
 

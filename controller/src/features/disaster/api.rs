@@ -28,9 +28,9 @@ use crate::{
     },
     replica::View,
 };
-use wharf_cluster::state::State;
 use wharf_identity::{Authority, Identity, Role};
 use wharf_proto::v1::{BackupChunk, RestoreRequest, RestoreResponse, restore_request::Part};
+use wharf_replicated::state::State;
 
 /// Largest number of bytes of a backup in one message.
 const CHUNK_SIZE: usize = 256 << 10;

@@ -5,11 +5,11 @@ use std::io::{self, Write};
 use tonic::Status;
 
 use crate::{base::clock, core::Core, peers::transport::OWN_VERSION};
-use wharf_cluster::state::State;
 use wharf_codec::{
     backup::{BackupWriter, Header, SecretsKey},
     encode_snapshot,
 };
+use wharf_replicated::state::State;
 
 /// Returns the header for the state at a log index. It includes the key that encrypts secrets.
 pub(crate) fn create_header(core: &Core, state: &State, index: u64) -> Result<Header, Status> {

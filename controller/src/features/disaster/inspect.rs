@@ -17,8 +17,9 @@ use crate::{
     features::disaster::replay::{find_log, replay},
     raft::{EntryContent, LogMembers, LogStore, MemberChange, OfflineLog},
 };
-use wharf_cluster::{command::Envelope, level::Level, state::State};
 use wharf_codec::decode_command;
+use wharf_model::level::Level;
+use wharf_replicated::{command::Envelope, state::State};
 
 /// Options of `wharf-controller inspect`.
 #[derive(Args, Clone, Debug)]

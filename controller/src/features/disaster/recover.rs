@@ -23,13 +23,13 @@ use crate::{
     features::disaster::replay::{find_log, replay},
     raft::{LogMembers, LogStore, OfflineLog, choose_recovery_term},
 };
-use wharf_cluster::{
-    ids::{ControllerId, Timestamp},
-    model::Controller,
-    state::{RecoveryController, State},
-};
 use wharf_codec::encode_snapshot;
 use wharf_identity::{Credentials, CredentialsCell, connect};
+use wharf_model::{
+    Controller,
+    ids::{ControllerId, Timestamp},
+};
+use wharf_replicated::state::{RecoveryController, State};
 
 /// Longest time that another controller has to answer before it counts as lost.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);

@@ -15,7 +15,7 @@ use crate::{
     features::disaster::restore::{BackupStager, RestoreError},
     replica::{PublishedState, Raft},
 };
-use wharf_cluster::state::State;
+use wharf_replicated::state::State;
 
 /// Replacement of this controller's cluster with one from a backup.
 #[derive(Debug)]
@@ -136,10 +136,12 @@ impl From<RestoreError> for Status {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use wharf_cluster::{
-        command::{Command, Envelope},
+    use wharf_model::{
+        Controller, INGRESS_NETWORK, NetworkSpec, Registry, RegistryLogin,
         ids::{ControllerId, Timestamp},
-        model::{Controller, INGRESS_NETWORK, NetworkSpec, Registry, RegistryLogin},
+    };
+    use wharf_replicated::{
+        command::{Command, Envelope},
         state::SnapshotItem,
     };
 

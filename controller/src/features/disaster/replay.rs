@@ -9,8 +9,9 @@ use crate::{
     base::data_dir::LOG_FILE,
     raft::{LogItem, LogMembers, OfflineLog},
 };
-use wharf_cluster::{level::Level, state::State};
 use wharf_codec::{decode_command, decode_snapshot};
+use wharf_model::level::Level;
+use wharf_replicated::state::State;
 
 /// Returns the path of the log in a data directory, or an error if there is none.
 pub(super) fn find_log(data_dir: &Path) -> Result<PathBuf> {

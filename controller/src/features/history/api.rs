@@ -19,10 +19,7 @@ use crate::{
         dispatcher::{Sessions, require_sessions},
     },
 };
-use wharf_cluster::{
-    access::{Action, Rights},
-    ids::NodeId,
-};
+use wharf_model::ids::NodeId;
 use wharf_proto::{
     missing_error,
     v1::{
@@ -33,6 +30,7 @@ use wharf_proto::{
         stream_data::Data,
     },
 };
+use wharf_replicated::access::{Action, Rights};
 
 /// Largest number of names in a request.
 const MAX_NAMES: usize = 100;

@@ -4,12 +4,12 @@
 //! the data of the removed stack. So a user gets each readable stack with its creation time, and may not read
 //! the data of services that were created before it.
 
-use wharf_cluster::{
+use wharf_model::RUN_STACK;
+use wharf_proto::v1::ReadableStacks;
+use wharf_replicated::{
     access::{Action, Rights, find_service_owner},
-    model::RUN_STACK,
     state::State,
 };
-use wharf_proto::v1::ReadableStacks;
 
 /// Returns the stacks in which a user may take an action, each with its creation time.
 pub(super) fn list_readable_stacks(state: &State, rights: &Rights, action: Action) -> ReadableStacks {

@@ -6,12 +6,12 @@ use tonic::Status;
 
 use super::{Reported, readable::list_readable_stacks};
 use crate::leader::{agent_queries::ask_agents, dispatcher::Sessions};
-use wharf_cluster::{
+use wharf_model::ids::{NodeId, TaskId};
+use wharf_proto::v1::{RemovedLog, RemovedLogs, RemovedLogsRequest, open_stream::What, stream_data::Data};
+use wharf_replicated::{
     access::{Action, Rights},
-    ids::{NodeId, TaskId},
     state::State,
 };
-use wharf_proto::v1::{RemovedLog, RemovedLogs, RemovedLogsRequest, open_stream::What, stream_data::Data};
 
 /// Largest number of logs in a list. The logs of the newest tasks are kept.
 const MAX_LOGS: usize = 5000;

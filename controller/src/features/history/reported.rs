@@ -18,11 +18,10 @@ use std::{
 use parking_lot::Mutex;
 
 use crate::{core::Extension, leader::dispatcher::Sessions};
-use wharf_cluster::{
+use wharf_leader::rebalance::NodeReport;
+use wharf_model::{
+    MAX_MEASURED_TASKS,
     ids::{NodeId, TaskId, Timestamp},
-    model::MAX_MEASURED_TASKS,
-    rebalance::NodeReport,
-    state::State,
 };
 use wharf_proto::{
     history::{
@@ -31,6 +30,7 @@ use wharf_proto::{
     },
     v1::{ContainerFiles, NodeUse, RecentRoute, RecentUsage, RouteOutcomes, RouteRequests, StoredNames},
 };
+use wharf_replicated::state::State;
 
 /// Time for which the measurements of a node count. In the largest clusters, agents send them every 25 s.
 const LIFETIME: Duration = Duration::from_secs(90);
@@ -283,7 +283,8 @@ impl Reported {
 mod tests {
     use super::*;
     use crate::base::test_commands::execute;
-    use wharf_cluster::{command::Command, model::NodeDescription};
+    use wharf_model::NodeDescription;
+    use wharf_replicated::command::Command;
 
     #[test]
     fn each_node_counts_with_its_last_report_until_that_is_old() {

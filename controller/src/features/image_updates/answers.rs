@@ -17,7 +17,7 @@ use crate::{
     features::registry_lookup::{NamedBy, find_named_by, probe},
     leader::dispatcher::Sessions,
 };
-use wharf_cluster::model::{Service, image_registry};
+use wharf_model::{Service, image_registry};
 use wharf_proto::v1::{ProbeImage, node_images_reply::Reply};
 
 /// Largest number of answers that are kept.

@@ -14,10 +14,8 @@ use anyhow::{Result, anyhow, bail, ensure};
 use parking_lot::Mutex;
 
 use crate::{core::Core, features::registry_lookup::probe, leader::dispatcher::Sessions};
-use wharf_cluster::{
-    image_updates::{Question, RegistryAnswers, Variants, choose_images, list_platforms},
-    model::{ImageFindings, ImageParts, ImagePolicy, Service},
-};
+use wharf_leader::image_updates::{Question, RegistryAnswers, Variants, choose_images, list_platforms};
+use wharf_model::{ImageFindings, ImageParts, ImagePolicy, Service};
 use wharf_proto::v1::{ImageTags, ProbeImage, node_images_reply::Reply};
 
 /// Largest number of images whose variants are cached.

@@ -21,21 +21,22 @@ use crate::{
     features::registry_lookup::{NamedBy, find_named_by},
     leader::dispatcher::require_sessions,
 };
-use wharf_cluster::{
-    access::{Action, check_registry_call},
+use wharf_leader::{
     image_updates::{
         HigherTag, Question, RegistryAnswers, Restriction, choose_higher_tags, choose_images,
         find_major_upgrade, find_restriction, list_platforms,
     },
-    model::{Exclusion, ImageFindings, ImageParts, ImagePolicy, image_registry},
     releases::find_rolled_back_build,
-    state::State,
-    versions::Version,
 };
+use wharf_model::{Exclusion, ImageFindings, ImageParts, ImagePolicy, image_registry, versions::Version};
 use wharf_proto::{
     display::strip_digest,
     missing_error,
     v1::{ImageTags, ListNewImagesRequest, NewImages, ProbeImage, ServiceImages, node_images_reply::Reply},
+};
+use wharf_replicated::{
+    access::{Action, check_registry_call},
+    state::State,
 };
 use wharf_units::text::escape_value;
 

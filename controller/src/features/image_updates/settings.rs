@@ -7,11 +7,12 @@ use std::collections::BTreeMap;
 use tonic::Status;
 
 use crate::access::{Call, write};
-use wharf_cluster::{command::Command, error::InvalidValue, ids::Millis, model::ImageLabels};
+use wharf_model::{ImageLabels, error::InvalidValue, ids::Millis};
 use wharf_proto::{
     convert::check_text,
     v1::{ImageUpdateSettings, SetImageUpdatesRequest},
 };
+use wharf_replicated::command::Command;
 
 /// Changes some settings, and returns all.
 pub(crate) async fn set(call: &Call, request: SetImageUpdatesRequest) -> Result<ImageUpdateSettings, Status> {

@@ -25,9 +25,10 @@ use super::{
     record_attempt,
 };
 use crate::core::Core;
-use wharf_cluster::{model::Provider, state::State};
 use wharf_identity::oidc::{IdToken, ProviderClient, Url};
+use wharf_model::Provider;
 use wharf_proto::v1::IdentityToken;
+use wharf_replicated::state::State;
 
 /// Time for which the result of OIDC discovery is cached, also a failure. This limits the requests that
 /// unauthenticated callers can cause.

@@ -10,11 +10,11 @@ use wharf_units::text::escape_value;
 use ring::digest::{SHA256, digest};
 use serde_json::{Value, json};
 
-use wharf_cluster::{
-    model::{AccessKind, AccessRecord, AccessValue, Account, Grant, JOB_OWNER_CLAIMS, LoginRule, Provider},
-    state::State,
-};
 use wharf_identity::oidc::Claims;
+use wharf_model::{
+    AccessKind, AccessRecord, AccessValue, Account, Grant, JOB_OWNER_CLAIMS, LoginRule, Provider,
+};
+use wharf_replicated::state::State;
 
 /// Claims that name a person if the provider's settings name none, in the order of preference.
 const NAME_CLAIMS: [&str; 2] = ["preferred_username", "email"];
@@ -242,11 +242,8 @@ fn choose_name(provider: &Provider, claims: &Claims) -> String {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use wharf_cluster::{
-        command::{Command, Envelope},
-        ids::Timestamp,
-        model::{AccountKind, AccountSecret},
-    };
+    use wharf_model::{AccountKind, AccountSecret, ids::Timestamp};
+    use wharf_replicated::command::{Command, Envelope};
 
     pub(in crate::features::login) fn store(state: &mut State, name: &str, value: AccessValue) {
         let expected_version = state.access_record(value.kind(), name).map_or(0, |record| record.version);

@@ -4,12 +4,8 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use crate::core::{Core, propose::WriteError};
-use wharf_cluster::{
-    command::Command,
-    ids::Timestamp,
-    model::{AccessKind, AccessValue, AccountKind},
-    state::State,
-};
+use wharf_model::{AccessKind, AccessValue, AccountKind, ids::Timestamp};
+use wharf_replicated::{command::Command, state::State};
 
 const INTERVAL: Duration = Duration::from_secs(10 * 60);
 /// Time for which admins still see an expired login.
@@ -54,7 +50,7 @@ mod tests {
         *,
     };
     use crate::base::test_commands::{apply_shop, execute};
-    use wharf_cluster::model::{Principal, ServiceSpec};
+    use wharf_model::{Principal, ServiceSpec};
 
     #[test]
     fn old_logins_are_removed_unless_a_container_has_their_rights() {

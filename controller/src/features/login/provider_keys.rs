@@ -10,8 +10,8 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 use tonic::Status;
 
-use wharf_cluster::model::Provider;
 use wharf_identity::oidc::{IdToken, KeySet, ProviderClient, ProviderError};
+use wharf_model::Provider;
 
 /// Longest use of fetched keys. A key that the provider has withdrawn is refused after this time.
 const MAX_AGE: Duration = Duration::from_secs(10 * 60);

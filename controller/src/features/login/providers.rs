@@ -15,17 +15,16 @@ use crate::{
     base::clock,
     core::{Core, propose::WriteError},
 };
-use wharf_cluster::{
-    command::Command,
-    ids::Timestamp,
-    model::{AccessKind, AccessValue, Account, AccountKind, AccountSecret, Provider},
-    state::{Rejection, State},
-};
 use wharf_identity::{
     generate_account_id,
     oidc::{Claims, IdToken, IdTokenError, KeySet, ProviderClient},
 };
+use wharf_model::{AccessKind, AccessValue, Account, AccountKind, AccountSecret, Provider, ids::Timestamp};
 use wharf_proto::v1::{IdentityToken, PublicProvider};
+use wharf_replicated::{
+    command::Command,
+    state::{Rejection, State},
+};
 
 /// A stored expiry time is kept if a new login would extend it by at most this. A CI job logs in for each
 /// command, and most of these logins then need no write.

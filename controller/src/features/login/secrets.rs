@@ -11,13 +11,15 @@ use crate::{
     base::clock,
     core::{Core, authority::load_authority, propose::WriteError},
 };
-use wharf_cluster::{
-    command::Command,
+use wharf_identity::{AccessToken, OneTimeCode};
+use wharf_model::{
+    AccessKind, AccessValue, Account, AccountKind,
     ids::{RequestId, Timestamp},
-    model::{AccessKind, AccessValue, Account, AccountKind},
+};
+use wharf_replicated::{
+    command::Command,
     state::{Rejection, State},
 };
-use wharf_identity::{AccessToken, OneTimeCode};
 
 /// Dummy hash that is compared when there is no secret, so that the timing does not reveal which accounts
 /// exist.
@@ -118,8 +120,8 @@ fn derive_request_id(controllers_key: &str, code: &AccessToken, key_hash: &[u8])
 #[cfg(test)]
 mod tests {
     use super::{super::claims::tests::store, *};
-    use wharf_cluster::model::AccountSecret;
     use wharf_identity::{CaHash, ClusterUrl, TokenSecret};
+    use wharf_model::AccountSecret;
 
     #[test]
     fn a_secret_needs_the_right_kind_of_account_and_ends_with_it() {

@@ -6,8 +6,8 @@ use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use ring::digest::{SHA256, digest};
 use serde_json::Value;
 
-use wharf_cluster::model::Provider;
 use wharf_identity::oidc::{Claims, ProviderClient};
+use wharf_model::Provider;
 
 /// Adds to the claims of a verified identity token. The leader asks the provider itself, because a client
 /// could send any claims.

@@ -24,14 +24,14 @@ use std::{
 use bytes::Bytes;
 
 use crate::leader::decide::dispatcher::SessionKey;
-use wharf_cluster::{
-    ids::NodeId,
-    peer_paths::{Relays, share_site},
-    state::State,
-};
+use wharf_model::ids::NodeId;
 use wharf_proto::{
     neighbours::{MAX_OFFERED_KEYS, TICKET_KEY_LENGTH, sign_ticket},
     v1::{FindNeighbour, FoundNeighbour, ImageBlob, OfferedImages},
+};
+use wharf_replicated::{
+    peer_paths::{Relays, share_site},
+    state::State,
 };
 
 /// Number of nodes that read a layer from one node, unless there is no other. They share its link.

@@ -12,13 +12,8 @@ use crate::{
     access::{Call, audit, outgoing::admit, refuse, write},
     core::{Core, propose::parse_request_id},
 };
-use wharf_cluster::{
-    access::{Action, Rights, check_connection},
-    command::Command,
-    handlers::derive_events,
-    ids::Millis,
-    model::{NotifyChange, NotifyTarget, Principal, SentMessage, Silence, StackPattern, TargetSpec},
-    state::State,
+use wharf_model::{
+    NotifyChange, NotifyTarget, Principal, SentMessage, Silence, StackPattern, TargetSpec, ids::Millis,
 };
 use wharf_notify::{DeliveryState, create_test_message};
 use wharf_problems::Kind;
@@ -29,6 +24,12 @@ use wharf_proto::{
         self, AddTargetRequest, ListNotifyRequest, SetSilenceRequest, TargetRequest, WriteResponse,
         notify_api_server::{NotifyApi, NotifyApiServer},
     },
+};
+use wharf_replicated::{
+    access::{Action, Rights, check_connection},
+    command::Command,
+    handlers::derive_events,
+    state::State,
 };
 use wharf_tls::parse_authorities;
 

@@ -26,16 +26,12 @@ use crate::{
     base::clock,
     core::{Core, propose::WriteError},
 };
-use wharf_cluster::{
-    access::Rights,
-    command::Command,
-    ids::Millis,
-    model::{Message, NotifyChange, NotifyTarget, TargetSpec},
-};
+use wharf_model::{Message, NotifyChange, NotifyTarget, TargetSpec, ids::Millis};
 use wharf_notify::{
     Delivered, DeliveryState, Endpoint, Failure, FailureKind, HttpClient, Request, Response, RetryDelays,
     Transport, add_dropped_note, create_replacement_message, create_test_message, send_mail,
 };
+use wharf_replicated::{access::Rights, command::Command};
 use wharf_tls::{MachineRoots, http::HttpError, parse_authorities};
 
 /// Pause between two messages, which is Slack's limit.

@@ -2,11 +2,11 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use wharf_cluster::{
+use wharf_model::{ServiceName, ServiceSpec, StackSpec};
+use wharf_replicated::{
     command::{Command, Rollback},
     event::Event,
     handlers::derive_events,
-    model::{ServiceName, ServiceSpec, StackSpec},
     state::{Rejection, State},
 };
 

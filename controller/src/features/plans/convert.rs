@@ -1,20 +1,22 @@
 //! Converts the intent of a change from its message, and its preview to the plan that clients get.
 
 use std::collections::{BTreeMap, BTreeSet};
-use wharf_cluster::{
-    diff::{Difference, DifferenceKind},
+use wharf_leader::{
     intent::{Intent, KeptImage},
-    model::{Mode, ServiceName, Slot, StackSpec},
     preview::{
         Action, Change, ObjectChange, PlannedTask, Preview, describe_compose_differences,
         describe_opened_routes,
     },
-    state::State,
 };
+use wharf_model::{Mode, ServiceName, Slot, StackSpec};
 use wharf_proto::remarks::NoteKind;
 use wharf_proto::v1::{
     PlanIntent, PlanStackResponse, PlannedChange, PlannedFailure, PlannedNote, PlannedObject,
     PlannedPlacement,
+};
+use wharf_replicated::{
+    diff::{Difference, DifferenceKind},
+    state::State,
 };
 
 /// Returns the plan for the preview of `spec`. Its differences have all values, and no texts yet: see

@@ -2,7 +2,7 @@
 //! not show. The controller refuses, so that all clients are guarded.
 
 use std::collections::BTreeSet;
-use wharf_cluster::preview::deleted_namesakes::describe_deleted_namesakes;
+use wharf_leader::preview::deleted_namesakes::describe_deleted_namesakes;
 
 use tonic::Status;
 
@@ -17,25 +17,24 @@ use crate::{
     access::{Requester, refuse},
     leader::offload::{run_decision, run_preview},
 };
-use wharf_cluster::{
-    access::{Action, Rights, check_late_permits},
-    command::{Command, Impact, Rollback},
+use wharf_leader::{
     data_effects::{
         ACCEPT_LOSS_LABEL, DataEffect, DeclaredVolumes, EffectKind, add_node_effects, apply_command,
         is_serving, list_container_effects, list_data_effects, list_images_to_read, may_leave_own_path,
     },
-    ids::TaskId,
-    keywords::Keyword,
-    model::{DataId, RUN_STACK, StackSpec, find_volume_owner},
-    preview::preview,
-    preview::weigh_effect,
+    preview::{preview, weigh_effect},
     releases::{DataRisk, find_undo_risk, shares_all_data_with_canary},
-    state::State,
 };
+use wharf_model::{DataId, RUN_STACK, StackSpec, find_volume_owner, ids::TaskId, keywords::Keyword};
 use wharf_proto::{
     plans::describe_unshown_losses,
     remarks::{NoteKind, Severity},
     v1::{PlanStackResponse, PlannedDataEffect, PlannedNote, PlannedOmission},
+};
+use wharf_replicated::{
+    access::{Action, Rights, check_late_permits},
+    command::{Command, Impact, Rollback},
+    state::State,
 };
 
 /// Returns the effects of a command on the data of a stack. A command that the state rejects has none.

@@ -4,16 +4,16 @@
 use tonic::Status;
 
 use crate::leader::offload::run_decision;
-use wharf_cluster::{
-    access::{Action, Rights, check_service_images, describe_exposed_images},
-    command::Command,
-    model::{ServiceName, StackSpec},
-    routing::{ClosedRoute, list_closed_routes},
-    state::State,
-};
+use wharf_leader::routing::{ClosedRoute, list_closed_routes};
+use wharf_model::{ServiceName, StackSpec};
 use wharf_proto::{
     remarks::NoteKind,
     v1::{PlanStackResponse, PlannedNote},
+};
+use wharf_replicated::{
+    access::{Action, Rights, check_service_images, describe_exposed_images},
+    command::Command,
+    state::State,
 };
 use wharf_units::text::escape_value;
 

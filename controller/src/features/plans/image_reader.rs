@@ -14,11 +14,9 @@ use crate::{
     features::registry_lookup::{ask_node, choose_nodes},
     leader::dispatcher::require_sessions,
 };
-use wharf_cluster::{
-    access::{Rights, check_registry_call},
-    model::image_registry,
-};
+use wharf_model::image_registry;
 use wharf_proto::v1::{DeclaredVolumes, ResolveImage, node_images_reply::Reply, node_images_request::What};
+use wharf_replicated::access::{Rights, check_registry_call};
 
 /// Longest wait for the registries. A plan does not fail for lack of their answers.
 const TIMEOUT: Duration = Duration::from_secs(5);

@@ -9,11 +9,9 @@ use futures::{FutureExt, StreamExt, stream};
 
 use super::ImageReader;
 use wharf_client::release_changes::tell_builds_apart;
-use wharf_cluster::{
-    model::{ImageParts, ServiceName, StackSpec, image_registry, strip_registry},
-    state::State,
-};
+use wharf_model::{ImageParts, ServiceName, StackSpec, image_registry, strip_registry};
 use wharf_proto::v1::{BuildChange, PlannedChange};
+use wharf_replicated::state::State;
 
 /// Longest wait for the registries. A plan does not fail for lack of their answers.
 const TIMEOUT: Duration = Duration::from_secs(3);

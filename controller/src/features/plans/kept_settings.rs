@@ -1,6 +1,6 @@
 //! Keeps the settings of a service that an edit does not mention, because its client cannot express them.
 
-use wharf_cluster::model::ServiceSpec;
+use wharf_model::ServiceSpec;
 
 /// Copies the addresses that may connect to a service's ports (`allowed_sources`) from the stored spec
 /// `known`, if the `changed` spec has none. A client that does not know this field drops it, which must
@@ -33,7 +33,7 @@ pub(crate) fn keep_container_settings(changed: &mut ServiceSpec, known: &Service
 #[cfg(test)]
 mod tests {
     use super::*;
-    use wharf_cluster::model::{ALLOW_LABEL, AllowedSources, Port};
+    use wharf_model::{ALLOW_LABEL, AllowedSources, Port};
 
     #[test]
     fn the_unchanged_label_of_a_rollback_opens_no_port() {

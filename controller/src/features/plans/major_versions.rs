@@ -6,7 +6,7 @@ use futures::future::join_all;
 use tokio::time::timeout;
 
 use super::ImageReader;
-use wharf_cluster::{
+use wharf_leader::{
     data_effects::{DataEffect, EffectKind},
     image_updates::{find_major_upgrade, hides_major_version},
 };

@@ -3,24 +3,28 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use wharf_cluster::{
-    access::{
-        Rights, check_privilege, describe_exposed_images, list_service_privileges, list_waived_permits,
-    },
-    command::Command,
-    diff::Difference,
-    exposure::{describe_together, list_opened_ports, warn_of_allowed_containers},
-    ids::Timestamp,
+use wharf_leader::{
     intent::{SOCKET_WARNING, has_unlimited_socket},
-    model::{ServiceName, ServiceSpec, StackSpec},
     preview::{PreemptedTask, describe_taken_ports},
     releases::list_rolled_back_builds,
-    state::State,
+};
+use wharf_model::{
+    ServiceName, ServiceSpec, StackSpec,
+    exposure::{describe_together, list_opened_ports, warn_of_allowed_containers},
+    ids::Timestamp,
     timetable::format_next_times,
 };
 use wharf_proto::{
     remarks::NoteKind,
     v1::{PlannedChange, PlannedNote},
+};
+use wharf_replicated::{
+    access::{
+        Rights, check_privilege, describe_exposed_images, list_service_privileges, list_waived_permits,
+    },
+    command::Command,
+    diff::Difference,
+    state::State,
 };
 
 /// Number of the next runs with which users see how a schedule is read.
@@ -175,7 +179,7 @@ pub(super) fn describe_ports(state: &State, spec: &StackSpec) -> Vec<PlannedNote
 fn describe_preempted(preempted: &[PreemptedTask], rights: &Rights) -> Vec<(ServiceName, String)> {
     const MAX_NAMED_TASKS: usize = 20;
     let is_visible =
-        |service: &ServiceName| rights.allows(wharf_cluster::access::Action::Read, &service.stack);
+        |service: &ServiceName| rights.allows(wharf_replicated::access::Action::Read, &service.stack);
     // `task.by` is the service that preempts the task, and `task.service` is the task's own service.
     let mut by_preempting_service: BTreeMap<&ServiceName, Vec<&PreemptedTask>> = BTreeMap::new();
     for task in preempted.iter().filter(|task| is_visible(&task.by)) {
@@ -207,12 +211,12 @@ fn describe_preempted(preempted: &[PreemptedTask], rights: &Rights) -> Vec<(Serv
 mod tests {
     use super::*;
     use crate::base::test_commands::{apply_shop, execute};
-    use wharf_cluster::access::{SocketUpdate, record_author};
+    use wharf_replicated::access::{SocketUpdate, record_author};
 
     #[test]
     fn a_route_that_an_admin_opens_is_a_change() {
         let mut state = State::default();
-        execute(&mut state, Command::RaiseLevel { to: wharf_cluster::level::Level::NEWEST });
+        execute(&mut state, Command::RaiseLevel { to: wharf_model::level::Level::NEWEST });
         let mut of_admin = ServiceSpec::default();
         of_admin.labels.insert("wharf.route".to_owned(), "shop.test:80".to_owned());
         let mut of_user = of_admin.clone();

@@ -7,13 +7,12 @@ use tonic::Status;
 
 use super::{Change, ImageReader, convert_rejection, plan_change};
 use crate::access::Requester;
-use wharf_cluster::{
-    command::Command, diff::DifferenceKind, keywords::Keyword, model::ServiceName, state::State,
-};
+use wharf_model::{ServiceName, keywords::Keyword};
 use wharf_proto::{
     remarks::NoteKind,
     v1::{Operation, PlanStackResponse, PlannedChange, PlannedNote},
 };
+use wharf_replicated::{command::Command, diff::DifferenceKind, state::State};
 
 /// Largest number of services in an operation.
 const MAX_SERVICES: usize = 1000;

@@ -3,17 +3,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use wharf_cluster::{
-    command::Command,
-    model::{DataId, Gap, PointStep, Progress, ReleaseOutcome, RestorePoint},
-    releases::points::{ReturnPlan, can_back_up, preview_point},
-    state::State,
-};
+use wharf_leader::releases::points::{ReturnPlan, can_back_up, preview_point};
+use wharf_model::{DataId, Gap, PointStep, Progress, ReleaseOutcome, RestorePoint};
 use wharf_proto::{
     point_text::name_data,
     remarks::NoteKind,
     v1::{DataReturn, PlanStackResponse, PlannedNote, PlannedPoint},
 };
+use wharf_replicated::{command::Command, state::State};
 use wharf_units::format_bytes;
 
 /// Returns the names of volumes and paths, each once.

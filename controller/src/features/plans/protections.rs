@@ -3,13 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use wharf_cluster::{
-    access::list_service_privileges,
-    exposure::list_opened_ports,
-    model::{ContainerSpec, ServiceSpec, StackSpec},
-    routing::read_declarations,
-    state::State,
-};
+use wharf_leader::routing::read_declarations;
+use wharf_model::{ContainerSpec, ServiceSpec, StackSpec, exposure::list_opened_ports};
+use wharf_replicated::{access::list_service_privileges, state::State};
 use wharf_routes::{
     labels::{Middleware, Receiver, Router, Tls},
     rule::Rule,

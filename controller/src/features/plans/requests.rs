@@ -15,15 +15,14 @@ use crate::{
         volume_jobs::Delivery,
     },
 };
-use wharf_cluster::{
+use wharf_leader::{image_updates::keep_followed_images, releases::keep_base_images};
+use wharf_model::{RUN_STACK, ServiceName, StackSpec};
+use wharf_proto::{missing_error, remarks::NoteKind, v1};
+use wharf_replicated::{
     access::{SocketUpdate, record_backup_authors, share_declared_networks},
     command::Command,
-    image_updates::keep_followed_images,
-    model::{RUN_STACK, ServiceName, StackSpec},
-    releases::keep_base_images,
     state::State,
 };
-use wharf_proto::{missing_error, remarks::NoteKind, v1};
 
 /// What applying a stack needs.
 pub struct StackApplication {

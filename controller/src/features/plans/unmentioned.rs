@@ -6,18 +6,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::protections;
 use crate::features::projects::{LastApply, Origin};
-use wharf_cluster::{
-    data_effects::{DataEffect, EffectKind},
+use wharf_leader::data_effects::{DataEffect, EffectKind};
+use wharf_model::{
+    ContainerSpec, FileKind, ServiceName, ServiceSpec, StackSpec,
     expand::{has_placeholder, may_expand_to},
-    model::find_program,
-    model::{ContainerSpec, FileKind, ServiceName, ServiceSpec, StackSpec},
-    state::State,
+    find_program,
 };
 use wharf_proto::{
     display::strip_digest,
     remarks::NoteKind,
     v1::{PlannedNote, PlannedOmission},
 };
+use wharf_replicated::state::State;
 use wharf_units::text::escape_value;
 
 /// Kind of the omission in which another file has replaced the first one.

@@ -11,7 +11,6 @@ use crate::{
     access::{Call, refuse},
     core::Core,
 };
-use wharf_cluster::access::{Action, Rights, hide_foreign_names};
 use wharf_diagnosis::list_notices;
 use wharf_problems::{NO_BACKUP_NOTICE, select_problems};
 use wharf_proto::v1::{
@@ -19,6 +18,7 @@ use wharf_proto::v1::{
     metrics_api_client::MetricsApiClient,
     problem_api_server::{ProblemApi, ProblemApiServer},
 };
+use wharf_replicated::access::{Action, Rights, hide_foreign_names};
 
 /// Longest wait for the next round (one update of the list by `rounds::run`), which includes the latest
 /// changes. After this time, the request is answered with the previous list.

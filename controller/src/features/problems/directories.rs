@@ -9,16 +9,12 @@ use std::time::Duration;
 
 use super::examiner::Examination;
 use crate::access::views::convert_volume;
-use wharf_cluster::{
-    directories::list_unshared_volumes,
-    ids::Timestamp,
-    model::{Binding, Service, Task, Volume},
-    state::State,
-};
+use wharf_model::{Binding, Service, Task, Volume, ids::Timestamp};
 use wharf_problems::{
     describe_hidden_volume, describe_split_path, describe_superseded_data, find_conflict_problem,
     find_split_problem,
 };
+use wharf_replicated::{directories::list_unshared_volumes, state::State};
 
 /// Time between two examinations of such a problem. It is polled, because a change of another object can end
 /// it.

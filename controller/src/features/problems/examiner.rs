@@ -19,17 +19,15 @@ use crate::{
     features::history::Recent,
     replica::Change,
 };
-use wharf_cluster::{
-    access::Rights,
-    ids::{NodeId, Timestamp},
-    model::Volume,
-    planted_bugs::{self, Bug},
-    routing::{Routing, addresses::list_managed_hosts},
-    state::State,
-};
 use wharf_diagnosis::{
     announce_failovers, find_excess_names, find_plain_traffic, find_record_problem, find_source_problems,
     find_target_problem,
+};
+use wharf_leader::routing::{Routing, addresses::list_managed_hosts};
+use wharf_model::{
+    Volume,
+    ids::{NodeId, Timestamp},
+    planted_bugs::{self, Bug},
 };
 use wharf_problems::{
     Disk, Kind, LargeContainer, ProblemList, ProblemTracker, Timing, describe_proxy_failure,
@@ -38,6 +36,7 @@ use wharf_problems::{
     find_overdue_time, find_refused_copies, find_timing_problems, warn_about_volume_data,
 };
 use wharf_proto::v1::{self, Problem};
+use wharf_replicated::{access::Rights, state::State};
 
 /// Amount of work after which a round ends, counted in examined tasks. With this limit, the problem of a lost
 /// node does not wait for the examination of a million tasks.
@@ -395,7 +394,7 @@ fn examine_volume(state: &State, volume: &Volume, now: Timestamp) -> Examination
     if let Some(problem) = wharf_problems::find_ended_backups_problem(state, volume, now) {
         return Examination { problems: vec![problem], deadline: Some(now.plus(AGE_INTERVAL)), tasks: 0 };
     }
-    if wharf_cluster::backup::find_backup_policy(state, volume).is_none() {
+    if wharf_replicated::backup::find_backup_policy(state, volume).is_none() {
         return Examination::default();
     }
     let overdue =
@@ -403,7 +402,7 @@ fn examine_volume(state: &State, volume: &Volume, now: Timestamp) -> Examination
     let overdue = if state.is_silent() { None } else { overdue };
     let mut view = crate::access::views::convert_backups(state, volume);
     // A problem without a stack is for everybody, so a volume that no stack declares needs its owner.
-    wharf_cluster::access::find_volume_owner(volume).clone_into(&mut view.stack);
+    wharf_replicated::access::find_volume_owner(volume).clone_into(&mut view.stack);
     let mut problem = find_backup_problem(&view, overdue.is_some_and(|time| time <= now), now);
     // If the volume's node is down or drained, name that node as the cause.
     let absence = find_absent_node(state, volume.data.list_homes());

@@ -9,13 +9,13 @@ use crate::{
     core::vault::Vault,
     leader::{agent_queries::ask_agents, dispatcher::Sessions},
 };
-use wharf_cluster::{
+use wharf_model::{
+    KnownSecrets, RollbackCause,
     ids::{NodeId, TaskId},
-    model::{KnownSecrets, RollbackCause},
-    state::State,
 };
 use wharf_problems::{Kind, ProblemList, TypedProblem, find_logged_task};
 use wharf_proto::v1::{LogsRequest, Problem, TaskLogs, open_stream::What, stream_data::Data};
+use wharf_replicated::state::State;
 use wharf_units::text::clean_output;
 
 /// Only this many problems get log lines. The list begins with the worst problems.

@@ -12,14 +12,11 @@ use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use crate::{core::Core, leader::offload::run_preview};
-use wharf_cluster::{
-    ids::NodeId,
-    model::{Mode, NodeState},
-    preview::{Fate, plan_node_loss},
-    state::State,
-};
+use wharf_leader::preview::{Fate, plan_node_loss};
+use wharf_model::{Mode, NodeState, ids::NodeId};
 use wharf_problems::describe_loss_risk;
 use wharf_proto::v1::Problem;
+use wharf_replicated::state::State;
 
 /// Time between two passes over all nodes.
 const INTERVAL: Duration = Duration::from_secs(3);

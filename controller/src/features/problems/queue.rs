@@ -10,11 +10,13 @@ use std::{
 
 use super::splits::concerns_stack;
 use crate::replica::Change;
-use wharf_cluster::{
-    event::Event,
+use wharf_model::{
+    DataId, DataObservation,
     ids::{NodeId, ServiceId, TaskId, Timestamp},
-    model::{DataId, DataObservation},
     planted_bugs::{self, Bug},
+};
+use wharf_replicated::{
+    event::Event,
     state::{NodeLoad, State},
 };
 

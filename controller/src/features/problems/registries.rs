@@ -12,12 +12,12 @@ use crate::{
     features::{registry_lookup::check_registry, registry_replicas::find_idle_replicas},
     leader::dispatcher::Sessions,
 };
-use wharf_cluster::{access::is_own_registry, state::State};
 use wharf_problems::{
     Work, describe_diverged_replicas, describe_moved_registry, describe_unreachable_registry,
     describe_waiting_primary, examine_registry_standbys,
 };
 use wharf_proto::v1::Problem;
+use wharf_replicated::{access::is_own_registry, state::State};
 
 /// Time between two checks.
 const INTERVAL: Duration = Duration::from_secs(5);

@@ -8,7 +8,7 @@ use std::{
 
 use parking_lot::Mutex;
 
-use wharf_cluster::{ids::NodeId, model::RemovedNode};
+use wharf_model::{RemovedNode, ids::NodeId};
 use wharf_problems::describe_removed_node;
 use wharf_proto::v1::Problem;
 

@@ -11,13 +11,10 @@ use parking_lot::Mutex;
 use tokio::{task::JoinSet, time::sleep};
 
 use crate::{core::Core, features::volume_jobs::read_cluster_repository, leader::dispatcher::Sessions};
-use wharf_cluster::{
-    ids::NodeId,
-    model::{Availability, ClusterRepository, Node, NodeState},
-    state::State,
-};
+use wharf_model::{Availability, ClusterRepository, Node, NodeState, ids::NodeId};
 use wharf_problems::{RepositoryReading, find_repository_problems};
 use wharf_proto::v1::Problem;
+use wharf_replicated::state::State;
 
 const INTERVAL: Duration = Duration::from_secs(2);
 /// Time until a node without a problem is asked again. Each request to the storage may cost money.

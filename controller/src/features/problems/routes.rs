@@ -12,18 +12,18 @@ use std::{
 
 use super::examiner::Examination;
 use crate::access::views::listings::describe_route;
-use wharf_cluster::{
-    ids::{ServiceId, Timestamp},
-    model::{Activity, NodeState, Service, ServiceName, TaskState},
-    routing::{Routing, certificates::list_entrances, describe_shadow},
-    state::{State, dependency::is_one_shot},
-};
 use wharf_diagnosis::suspect_update;
+use wharf_leader::routing::{Routing, certificates::list_entrances, describe_shadow};
+use wharf_model::{
+    Activity, NodeState, Service, ServiceName, TaskState,
+    ids::{ServiceId, Timestamp},
+};
 use wharf_problems::{
     Traffic, Work, blame_dependency, describe_lost_proxies, describe_missing_proxy, find_route_errors,
     find_route_problem,
 };
 use wharf_proto::v1;
+use wharf_replicated::state::{State, dependency::is_one_shot};
 use wharf_routes::{
     control::Entrance,
     table::{CONSOLE_STACK, Route, RouteTarget},

@@ -9,20 +9,20 @@ use std::time::Duration;
 
 use super::{directories::list_volume_homes, examiner::Examination};
 use crate::access::views::{convert_service, convert_task};
-use wharf_cluster::{
-    ids::{NodeId, Timestamp},
-    image_updates::assess,
-    model::{Availability, Node, NodeState, Service, Slot, StopReason, Task, TaskState},
-    state::{Candidate, State, check_placement_rules},
-};
 use wharf_diagnosis::{
     UnplacedReason, explain_rollback, explain_unplaced, find_image_problem, offer_way_back, suspect_update,
+};
+use wharf_leader::image_updates::assess;
+use wharf_model::{
+    Availability, Node, NodeState, Service, Slot, StopReason, Task, TaskState,
+    ids::{NodeId, Timestamp},
 };
 use wharf_problems::{
     Kind, NodeAbsence, Severity, StrandedVolume, TypedProblem, Work, find_ended_server, find_logged_task,
     find_next_deadline, find_service_problem, is_settled,
 };
 use wharf_proto::v1::{Problem, Remedy};
+use wharf_replicated::state::{Candidate, State, check_placement_rules};
 use wharf_units::CommandLine;
 
 /// Largest number of slots that are passed to `wharf-problems`. One slot is enough to explain a problem.

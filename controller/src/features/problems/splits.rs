@@ -4,9 +4,10 @@
 use std::time::Duration;
 
 use super::{directories::list_volume_homes, examiner::Examination};
-use wharf_cluster::{ids::Timestamp, model::Service, state::State};
 use wharf_diagnosis::{find_removed_service, find_return_problem};
+use wharf_model::{Service, ids::Timestamp};
 use wharf_problems::{describe_split_network, describe_split_ports};
+use wharf_replicated::state::State;
 
 /// Time between two examinations of such a problem. It is polled, because it also ends when a service loses
 /// the settings that [`concerns_stack`] looks for.

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use super::examiner::Examination;
-use wharf_cluster::{
-    ids::{NodeId, Timestamp},
-    model::Volume,
-    state::State,
-};
 use wharf_diagnosis::find_standby_problems;
+use wharf_model::{
+    Volume,
+    ids::{NodeId, Timestamp},
+};
+use wharf_replicated::state::State;
 
 /// Time between two examinations of a volume with a standby. Changes of nodes and services affect it.
 const INTERVAL: Duration = Duration::from_secs(5);

@@ -10,20 +10,22 @@ use crate::{
     base::test_commands::apply_shop,
     replica::{Batch, Change},
 };
-use wharf_cluster::{
-    command::{Command, Envelope},
-    ids::{NodeId, Timestamp},
-    level::Level,
-    model::{
-        Availability, Mount, MountKind, NodeDescription, NodeState, Port, PortMode, ServiceName, ServiceSpec,
-        StackSpec, VolumeSpec,
-    },
+use wharf_leader::{
     orchestrator::{Limits, Scope, reconcile},
     routing::Routing,
     scheduler::schedule,
-    state::State,
+};
+use wharf_model::{
+    Availability, Mount, MountKind, NodeDescription, NodeState, Port, PortMode, ServiceName, ServiceSpec,
+    StackSpec, VolumeSpec,
+    ids::{NodeId, Timestamp},
+    level::Level,
 };
 use wharf_problems::ProblemList;
+use wharf_replicated::{
+    command::{Command, Envelope},
+    state::State,
+};
 
 /// Leader of a cluster with the node a1, and with the services shop/web and shop/db.
 #[derive(Default)]
@@ -154,7 +156,7 @@ fn a_recent_update_is_a_suspect_but_a_restart_is_not() {
         leader.execute(change);
         let mut service = (**leader.state.service_named(&name).unwrap()).clone();
         let rollout = service.rollout.as_mut().unwrap();
-        (rollout.state, rollout.from) = (wharf_cluster::model::RolloutState::Completed, rollout.to - 1);
+        (rollout.state, rollout.from) = (wharf_model::RolloutState::Completed, rollout.to - 1);
         let mut problem = wharf_proto::v1::Problem::default();
         wharf_diagnosis::suspect_update(&mut problem, &leader.state, &service, leader.now);
         assert_eq!(problem.remedies.len(), count, "{problem:?}");

@@ -9,12 +9,10 @@ use bytes::Bytes;
 use prost::Message;
 use tonic::Status;
 
-use wharf_cluster::{
-    model::{Blob, ProjectContent},
-    state::State,
-};
 use wharf_identity::VaultKey;
+use wharf_model::{Blob, ProjectContent};
 use wharf_proto::{project::digest_chunk, v1::ProjectListing};
+use wharf_replicated::state::State;
 
 /// Takes the place of an id in the encryption of an outline.
 const OUTLINE_ID: &str = "outline";

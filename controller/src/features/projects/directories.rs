@@ -32,17 +32,14 @@ use super::{
     staging::{MountOutcome, OfferedBind, PartialFiles, Staging, describe_source_files, find_container},
     versions::has_same_files,
 };
-use wharf_cluster::{
-    directories::{Arrangement, PathUse, arrange, find_inner_path, format_volume_name},
-    keywords::Keyword,
-    model::{Binding, DirectoryMount, DirectorySpec, MountKind, Order},
-};
+use wharf_model::{Binding, DirectoryMount, DirectorySpec, MountKind, Order, keywords::Keyword};
 use wharf_proto::project::has_file_names;
 use wharf_proto::v1::{
     self, OfferedMount, ProjectLayout, mount,
     offered_mount::{Content, Meaning},
     project_entry::Kind,
 };
+use wharf_replicated::directories::{Arrangement, PathUse, arrange, find_inner_path, format_volume_name};
 
 /// Directories of a request.
 struct Directories<'a> {

@@ -19,11 +19,9 @@ use super::{
     uploaded_data::Comparison,
 };
 use crate::features::volume_jobs::Delivery;
-use wharf_cluster::{
-    directories::{Arrangement, find_inner_path, has_data, list_outer_paths},
-    model::{Binding, DirectoryMount},
-};
+use wharf_model::{Binding, DirectoryMount};
 use wharf_proto::v1::{self, OfferedMount, ProjectLayout, ProjectListing};
+use wharf_replicated::directories::{Arrangement, find_inner_path, has_data, list_outer_paths};
 
 impl<'a> Staging<'a> {
     /// Decides what happens to a source that contains data. The first matching case applies:

@@ -27,13 +27,7 @@ use crate::{
     features::volume_jobs::check_directory,
     leader::dispatcher::require_sessions,
 };
-use wharf_cluster::{
-    access::{Privilege, check_privilege},
-    directories::{Arrangement, find_inner_path, format_volume_name},
-    ids::NodeId,
-    model::{DirectoryMount, Volume},
-    state::State,
-};
+use wharf_model::{DirectoryMount, Volume, ids::NodeId};
 use wharf_proto::{
     convert::{check_name, check_text},
     missing_error,
@@ -42,6 +36,11 @@ use wharf_proto::{
         self, LocateDirectoryRequest, LocateDirectoryResponse, OfferedMount, PlannedUpload,
         offered_mount::Content, project_entry::Kind,
     },
+};
+use wharf_replicated::{
+    access::{Privilege, check_privilege},
+    directories::{Arrangement, find_inner_path, format_volume_name},
+    state::State,
 };
 
 /// Option of a volume with the path that it mounts.

@@ -12,15 +12,15 @@ use tonic::Status;
 
 use super::contents::Contents;
 use crate::{access::Requester, core::propose::WriteError};
-use wharf_cluster::{
-    access::Action,
-    model::{ServiceName, ServiceSpec, StackSpec},
-    state::{State, reject_missing_files},
-};
+use wharf_model::{ServiceName, ServiceSpec, StackSpec};
 use wharf_proto::{
     convert::check_text,
     project::{MAX_MOUNT_BYTES, MAX_MOUNT_ENTRIES, MAX_PROJECT_BYTES, MAX_PROJECT_ENTRIES},
     v1::{Project, ProjectListing},
+};
+use wharf_replicated::{
+    access::Action,
+    state::{State, reject_missing_files},
 };
 
 const MOUNT_LIMIT: Size = Size { bytes: MAX_MOUNT_BYTES, entries: MAX_MOUNT_ENTRIES };

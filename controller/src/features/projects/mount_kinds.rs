@@ -16,14 +16,12 @@
 
 use std::{collections::BTreeSet, path::Path};
 
-use wharf_cluster::{
-    model::{Mount, MountKind, Service, ServiceName, TaskState},
-    state::State,
-};
+use wharf_model::{Mount, MountKind, Service, ServiceName, TaskState};
 use wharf_proto::{
     project::RELOCATED_ROOTS,
     v1::{OfferedMount, offered_mount::Meaning},
 };
+use wharf_replicated::state::State;
 
 /// Meaning of a mount.
 #[derive(Debug, PartialEq, Eq)]
@@ -213,7 +211,7 @@ fn explain_node_path(offer: &OfferedMount, path: &str, initial: &Initial<'_>) ->
 mod tests {
     use super::*;
     use crate::base::test_commands::{apply_shop, execute};
-    use wharf_cluster::model::{ServiceSpec, Submounts};
+    use wharf_model::{ServiceSpec, Submounts};
 
     /// Returns a state in which the service `shop/web` mounts a path of its node at `/data`.
     fn create_state(source: &str) -> State {

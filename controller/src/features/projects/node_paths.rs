@@ -16,14 +16,14 @@ use super::{
     mount_kinds::{PreviousMounts, remove_dots},
     staging::{OfferedBind, Staging},
 };
-use wharf_cluster::{
-    directories::{find_inner_path, format_volume_name},
-    model::Mount,
-    state::State,
-};
+use wharf_model::Mount;
 use wharf_proto::{
     project::join_paths,
     v1::{self, OfferedMount, mount, offered_mount::Meaning},
+};
+use wharf_replicated::{
+    directories::{find_inner_path, format_volume_name},
+    state::State,
 };
 
 /// Absolute paths on the nodes, by source.

@@ -11,10 +11,10 @@ use super::{
     existing_data::is_within_data,
     staging::{OfferedBind, Staging, move_entries},
 };
-use wharf_cluster::directories::{Arrangement, find_inner_path, list_outer_paths};
 use wharf_proto::v1::{
     OfferedMount, ProjectEntry, ProjectListing, offered_mount::Content, project_entry::Kind,
 };
+use wharf_replicated::directories::{Arrangement, find_inner_path, list_outer_paths};
 
 /// Content of the project at a source.
 #[derive(Clone)]

@@ -31,13 +31,7 @@ use crate::{
     core::propose::WriteError,
     features::volume_jobs::Delivery,
 };
-use wharf_cluster::{
-    command::{Command, Envelope},
-    diff::Difference,
-    ids::Timestamp,
-    model::{MountKind, ProjectContent, ServiceName, StackSpec},
-    state::State,
-};
+use wharf_model::{MountKind, ProjectContent, ServiceName, StackSpec, ids::Timestamp};
 use wharf_proto::{
     convert::{check_name, check_text},
     project::join_paths,
@@ -46,6 +40,11 @@ use wharf_proto::{
         self, OfferedMount, PlanStackResponse, PlannedNote, PlannedUpload, ProjectEntry, ProjectListing,
         ProjectMount, mount, offered_mount::Content, project_entry::Kind,
     },
+};
+use wharf_replicated::{
+    command::{Command, Envelope},
+    diff::Difference,
+    state::State,
 };
 
 /// Largest number of mounts in a project.

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use tonic::Status;
 
 use super::staging::Staging;
-use wharf_cluster::directories::find_inner_path;
 use wharf_proto::v1::{self, OfferedMount};
+use wharf_replicated::directories::find_inner_path;
 use wharf_units::CommandLine;
 
 /// Result of comparing the data of a source with its earlier digest.

@@ -12,16 +12,16 @@ use crate::{
     features::volume_jobs::Uploader,
     leader::dispatcher::require_sessions,
 };
-use wharf_cluster::{
-    access::{STACK_LABEL, Subject},
-    command::Command,
-    directories::format_volume_name,
-    model::DirectorySpec,
-};
+use wharf_model::DirectorySpec;
 use wharf_proto::{
     convert::{check_name, check_volume_name, convert_volume_spec},
     missing_error,
     v1::{self, UploadDirectoryRequest, UploadDirectoryResponse},
+};
+use wharf_replicated::{
+    access::{STACK_LABEL, Subject},
+    command::Command,
+    directories::format_volume_name,
 };
 
 /// Longest wait for the first request.

@@ -17,11 +17,9 @@ use prost::Message;
 use tonic::Status;
 
 use super::{contents::Contents, existing_data::is_within_data};
-use wharf_cluster::{
-    diff::{Difference, DifferenceKind},
-    model::ProjectContent,
-};
+use wharf_model::ProjectContent;
 use wharf_proto::v1::{ProjectEntry, ProjectListing, project_entry::Kind};
+use wharf_replicated::diff::{Difference, DifferenceKind};
 
 /// Largest number of changed files of a mount that a plan names.
 const MAX_NAMED_CHANGES: usize = 20;

@@ -25,11 +25,8 @@ use super::{
 };
 use crate::{core::Core, leader::dispatcher::Sessions};
 use account::Accounts;
-use wharf_cluster::{
-    ids::Timestamp,
-    model::{AcmeSettings, ChallengeKind, IssuedCertificate, Issuer, SiteCertificate},
-    routing::certificates::choose_acme_settings,
-};
+use wharf_leader::routing::certificates::choose_acme_settings;
+use wharf_model::{AcmeSettings, ChallengeKind, IssuedCertificate, Issuer, SiteCertificate, ids::Timestamp};
 use wharf_routes::control::{Certificate, Challenge};
 
 /// Longest wait for all proxies to have an answer. A node that is just being lost must not prevent the

@@ -25,16 +25,12 @@ use crate::{
     core::{Core, propose::WriteError},
     leader::dispatcher::Sessions,
 };
-use wharf_cluster::{
-    command::Command,
-    ids::Timestamp,
-    model::{AcmeSettings, HostRecords, ProxyRecord, RecordStatus},
-    routing::addresses::{
-        FoundRecords, ManagedHost, NodeAddresses, ProxyReport, find_domain, find_mark, list_managed_hosts,
-        plan_records,
-    },
-    state::State,
+use wharf_leader::routing::addresses::{
+    FoundRecords, ManagedHost, NodeAddresses, ProxyReport, find_domain, find_mark, list_managed_hosts,
+    plan_records,
 };
+use wharf_model::{AcmeSettings, HostRecords, ProxyRecord, RecordStatus, ids::Timestamp};
+use wharf_replicated::{command::Command, state::State};
 
 /// Interval at which the loop looks at routes and nodes.
 const INTERVAL: Duration = Duration::from_millis(500);

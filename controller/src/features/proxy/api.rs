@@ -15,13 +15,10 @@ use crate::{
     core::{Core, vault::ProxySecret},
     leader::dispatcher::{Dispatcher, Sessions},
 };
-use wharf_cluster::{
-    access::Action,
-    command::Command,
+use wharf_leader::routing::Routing;
+use wharf_model::{
+    Issuer, ProxyRecord, SiteCertificate,
     ids::{NodeId, Timestamp},
-    model::{Issuer, ProxyRecord, SiteCertificate},
-    routing::Routing,
-    state::State,
 };
 use wharf_proto::missing_error;
 use wharf_proto::v1::{
@@ -31,6 +28,7 @@ use wharf_proto::v1::{
     proxy_api_server::{ProxyApi, ProxyApiServer},
     stream_data::Data,
 };
+use wharf_replicated::{access::Action, command::Command, state::State};
 use wharf_routes::host::parse_host;
 use wharf_units::format_utc;
 

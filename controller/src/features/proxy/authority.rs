@@ -14,11 +14,9 @@ use crate::{
     base::clock,
     core::{Core, vault::ProxySecret},
 };
-use wharf_cluster::{
-    command::Command,
-    model::{Issuer, IssuerKey, ProxyRecord, SiteCertificate},
-    routing::certificates::OWN_LIFETIME,
-};
+use wharf_leader::routing::certificates::OWN_LIFETIME;
+use wharf_model::{Issuer, IssuerKey, ProxyRecord, SiteCertificate};
+use wharf_replicated::command::Command;
 
 const AUTHORITY_LIFETIME: Duration = Duration::days(20 * 365);
 const CERTIFICATE_LIFETIME: Duration = Duration::seconds(OWN_LIFETIME.as_secs().cast_signed());

@@ -26,10 +26,8 @@ use serde_json::json;
 use crate::core::{Core, vault::ProxySecret};
 use aliases::follow_aliases;
 use updates::AddedRecord;
-use wharf_cluster::{
-    model::{AcmeSettings, DnsApi, DnsProvider},
-    routing::addresses::{FoundRecords, ManagedHost, RecordPlan},
-};
+use wharf_leader::routing::addresses::{FoundRecords, ManagedHost, RecordPlan};
+use wharf_model::{AcmeSettings, DnsApi, DnsProvider};
 use wharf_tls::http::{create_internet_client, deliver};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);

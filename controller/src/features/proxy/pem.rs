@@ -11,10 +11,7 @@ use tonic::Status;
 use x509_parser::{extensions::GeneralName, parse_x509_certificate};
 
 use crate::core::{Core, vault::ProxySecret};
-use wharf_cluster::{
-    ids::Timestamp,
-    model::{IssuedCertificate, Issuer, SiteCertificate},
-};
+use wharf_model::{IssuedCertificate, Issuer, SiteCertificate, ids::Timestamp};
 
 /// Largest size of a chain or key as PEM, in bytes.
 const MAX_PEM_BYTES: usize = 64 << 10;

@@ -25,19 +25,15 @@ use crate::{
     core::{Core, propose::WriteError},
     leader::dispatcher::Sessions,
 };
-use wharf_cluster::{
-    command::Command,
-    ids::Timestamp,
-    model::{Issuer, ProxyRecord, SiteCertificate},
-    routing::{
-        Routing,
-        certificates::{
-            WantedCertificates, choose_challenge, is_due, list_entrances, list_obsolete, list_wanted,
-            record_failure,
-        },
+use wharf_leader::routing::{
+    Routing,
+    certificates::{
+        WantedCertificates, choose_challenge, is_due, list_entrances, list_obsolete, list_wanted,
+        record_failure,
     },
-    state::State,
 };
+use wharf_model::{Issuer, ProxyRecord, SiteCertificate, ids::Timestamp};
+use wharf_replicated::{command::Command, state::State};
 
 /// Interval at which the loop looks for new routes and finished requests.
 const INTERVAL: Duration = Duration::from_millis(200);

@@ -16,15 +16,12 @@ use reqwest::Url;
 
 use super::dns::{DNS_PORT, UpdateKey};
 use crate::core::vault::ProxySecret;
-use wharf_cluster::model::{
+use wharf_leader::routing::{Routing, addresses::find_domain};
+use wharf_model::{
     Blob, ChallengeKind, DnsApi, DnsProvider, ExternalAccount, LETS_ENCRYPT, LETS_ENCRYPT_STAGING, Node,
-    NodeState, ProxySettings,
+    NodeState, ProxySettings, ids::Millis,
 };
-use wharf_cluster::{
-    ids::Millis,
-    routing::{Routing, addresses::find_domain},
-    state::State,
-};
+use wharf_replicated::state::State;
 use wharf_routes::{host::parse_host, labels::FileDeclarations, rule::parse_range, table::AccessLog};
 use wharf_tls::parse_authorities;
 

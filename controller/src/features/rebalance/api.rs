@@ -18,19 +18,20 @@ use crate::{
         offload::{run_decision, run_preview},
     },
 };
-use wharf_cluster::{
-    command::Command,
-    ids::{Millis, NodeId, RequestId, ServiceId},
-    keywords::Keyword,
-    model::{RebalanceGoal, RebalanceMove, ServiceName},
+use wharf_leader::{
     preview::{Fate, LostTask, Sleeper, describe_standby_losses, plan_node_loss},
     rebalance::{MAX_MOVES, MoveProgress, RebalancePlan, Selection, follow_moves, plan_rebalance},
-    state::State,
+};
+use wharf_model::{
+    RebalanceGoal, RebalanceMove, ServiceName,
+    ids::{Millis, NodeId, RequestId, ServiceId},
+    keywords::Keyword,
 };
 use wharf_proto::{
     missing_error,
     v1::{self, rebalance_progress::Stage},
 };
+use wharf_replicated::{command::Command, state::State};
 
 /// Largest number of moves that one call starts, so that it ends soon.
 const MAX_STARTS: usize = 20;

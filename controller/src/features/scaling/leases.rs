@@ -12,7 +12,8 @@ use tokio::{sync::watch, time::timeout};
 
 use super::ReportedLoads;
 use crate::leader::dispatcher::Sessions;
-use wharf_cluster::{ids::ServiceId, scaling::Purpose};
+use wharf_leader::scaling::Purpose;
+use wharf_model::ids::ServiceId;
 
 /// Longest wait for the scaler, which stops with the leadership.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(10);

@@ -15,21 +15,20 @@ use crate::{
     core::Core,
     features::sources::forges::Forges,
 };
-use wharf_cluster::{
-    access::{Action, check_connection},
-    command::SourceChange,
-    diff::Disclosure,
-    ids::Millis,
-    model::{DeploymentState, Source, SourceSecret, SourceSpec},
-    sources::{DEFAULT_KEEP_TIME, Remote, check_source},
-    state::State,
-};
+use wharf_leader::sources::{DEFAULT_KEEP_TIME, Remote, check_source};
+use wharf_model::{DeploymentState, Source, SourceSecret, SourceSpec, ids::Millis};
 use wharf_proto::{
     missing_error,
     v1::{
         ApproveSourceRequest, ReadSourceResponse, SetSourceRequest, SourceRequest, WriteResponse,
         source_api_server::{SourceApi, SourceApiServer},
     },
+};
+use wharf_replicated::{
+    access::{Action, check_connection},
+    command::SourceChange,
+    diff::Disclosure,
+    state::State,
 };
 
 /// Longest time for which a call waits for the poll of the repository. Clients give up after 20 s.

@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 
 use parking_lot::Mutex;
-use wharf_cluster::{ids::Timestamp, model::Deployment};
+use wharf_model::{Deployment, ids::Timestamp};
 
 /// Number of deployments whose logs are kept, for all sources together.
 const MAX_LOGS: usize = 100;

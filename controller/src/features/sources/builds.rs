@@ -35,17 +35,17 @@ use wharf_build::{
     wire::{BuildRequest, Decoder, ImageOutput, Message},
 };
 use wharf_client::{Client, ErrorKind, Session, apply::Stack, decryption::Keys, images::list_images};
-use wharf_cluster::{
-    access::{ImageWrite, Rights, check_image_write, find_image_store},
-    model::{FileKind, ImageParts, explicit_registry, image_registry, qualify_image_name},
-    state::State,
-};
 use wharf_compose::{Build, BuildContext, BuildNetwork, Project, convert::read_content};
 use wharf_files::run_blocking;
 use wharf_identity::VaultKey;
+use wharf_model::{FileKind, ImageParts, explicit_registry, image_registry, qualify_image_name};
 use wharf_proto::{
     interact::FRAME_DATA_SIZE,
     v1::{self, client_frame, interaction::What, server_frame::Frame},
+};
+use wharf_replicated::{
+    access::{ImageWrite, Rights, check_image_write, find_image_store},
+    state::State,
 };
 use wharf_units::format_utc;
 use wharf_units::text::quote_word;

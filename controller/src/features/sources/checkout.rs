@@ -21,11 +21,9 @@ use super::{
     git::{Git, Repository, Server},
     shorten_text,
 };
-use wharf_cluster::{
-    model::{Commit, SourceSecret},
-    sources::Remote,
-};
 use wharf_files::run_blocking;
+use wharf_leader::sources::Remote;
+use wharf_model::{Commit, SourceSecret};
 
 /// Longest time of one command.
 const TIMEOUT: Duration = Duration::from_secs(10 * 60);

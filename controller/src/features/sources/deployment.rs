@@ -41,17 +41,10 @@ use wharf_client::{
     plan::PlannedStack,
     step_images::{Refresh, pin_step_images},
 };
-use wharf_cluster::{
-    access::find_image_store,
-    command::{Command, DeploymentStep, Preparation, SourceChange},
-    diff::Disclosure,
-    keywords::Keyword,
-    model::{
-        Commit, Deployment, DeploymentMessage, DeploymentState, PullPolicy, RestartOrigin, ServiceName,
-        Source, SourceStack,
-    },
-    sources::{plan_skip, separate_networks},
-    state::State,
+use wharf_leader::sources::{plan_skip, separate_networks};
+use wharf_model::{
+    Commit, Deployment, DeploymentMessage, DeploymentState, PullPolicy, RestartOrigin, ServiceName, Source,
+    SourceStack, keywords::Keyword,
 };
 use wharf_problems::{REPEATS_FAILURE, REPEATS_TRIAL};
 use wharf_proto::{
@@ -59,6 +52,12 @@ use wharf_proto::{
     remarks::NoteKind,
     restart_policies::keep_restart_policies,
     v1::{self, PlanStackResponse},
+};
+use wharf_replicated::{
+    access::find_image_store,
+    command::{Command, DeploymentStep, Preparation, SourceChange},
+    diff::Disclosure,
+    state::State,
 };
 
 /// Shortest and longest time between two attempts.
@@ -314,7 +313,7 @@ impl Attempt<'_> {
             {
                 service.restart_origin.clear();
             }
-            service.labels.remove(wharf_cluster::model::CONTAINER_NAME_LABEL);
+            service.labels.remove(wharf_model::CONTAINER_NAME_LABEL);
             // They lack these hints too, which change nothing by themselves.
             service.rolls_back_by_default = false;
             service.built = false;
@@ -519,7 +518,7 @@ mod tests {
     #[test]
     fn a_failed_commit_is_repeated_only_on_request_or_with_another_result() {
         let check = |state: DeploymentState, is_requested: bool, fingerprint: &str| {
-            let applied = Some(wharf_cluster::ids::Timestamp(1));
+            let applied = Some(wharf_model::ids::Timestamp(1));
             let last = Deployment { state, applied, fingerprint: "a".to_owned(), ..Deployment::default() };
             let next = Arc::new(Deployment { is_requested, ..Deployment::default() });
             let stack =
@@ -537,7 +536,7 @@ mod tests {
 
     #[test]
     fn a_refused_repetition_stands_for_the_deployment_that_has_failed() {
-        let applied = Some(wharf_cluster::ids::Timestamp(1));
+        let applied = Some(wharf_model::ids::Timestamp(1));
         let last = Deployment { state: DeploymentState::RolledBack, applied, ..Deployment::default() };
         let stack = SourceStack { deployments: vec![Arc::new(last.clone())], ..SourceStack::default() };
         let next = Deployment { number: 1, state: DeploymentState::Failed, ..Deployment::default() };

@@ -16,7 +16,7 @@ use std::{
     sync::Arc,
     time::Duration,
 };
-use wharf_cluster::access::Rights;
+use wharf_replicated::access::Rights;
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use rustix::{
@@ -31,11 +31,9 @@ use tokio::{
 
 use super::{AttemptError, SourceWork, propose, shorten_text};
 use crate::{access::outgoing, core::Core};
-use wharf_cluster::{
-    command::SourceChange,
-    model::{Source, SourceSecret},
-    sources::{Remote, Scheme},
-};
+use wharf_leader::sources::{Remote, Scheme};
+use wharf_model::{Source, SourceSecret};
+use wharf_replicated::command::SourceChange;
 
 /// Settings of all commands. A redirect would lead to a server that nobody has checked.
 const SETTINGS: [&str; 8] = [

@@ -16,11 +16,9 @@ use super::{
     AttemptError, AuditedAction, MAX_MESSAGE_LENGTH, SourceWork, find_rights, git::Git, propose, shorten_text,
 };
 use crate::core::{Core, propose::WriteError};
-use wharf_cluster::{
-    command::{PollResult, SourceChange},
-    model::{FormerPreview, Source, SourceSpec},
-    sources::{Listing, list_poll_arguments, plan_cleanups, plan_poll},
-};
+use wharf_leader::sources::{Listing, list_poll_arguments, plan_cleanups, plan_poll};
+use wharf_model::{FormerPreview, Source, SourceSpec};
+use wharf_replicated::command::{PollResult, SourceChange};
 
 /// Shortest time between the beginnings of two polls, however many webhooks arrive.
 const MIN_INTERVAL: Duration = Duration::from_millis(500);

@@ -17,10 +17,8 @@ use wharf_client::{
     apply::{ApplyError, Stack},
     project::{Directory, Loader, default_root},
 };
-use wharf_cluster::{
-    model::{SourceSpec, StackSpec},
-    sources::{adapt_for_preview, find_preview_label},
-};
+use wharf_leader::sources::{adapt_for_preview, find_preview_label};
+use wharf_model::{SourceSpec, StackSpec};
 use wharf_proto::v1;
 
 /// Beginning of an LFS pointer: the small file that Git LFS commits in place of a large file.

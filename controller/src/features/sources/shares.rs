@@ -13,7 +13,8 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use super::{PARALLEL_DOWNLOADS, PARALLEL_POLLS};
-use wharf_cluster::{access::Rights, model::Source};
+use wharf_model::Source;
+use wharf_replicated::access::Rights;
 
 /// Number of polls of one user at the same time.
 const POLLS_PER_USER: usize = 4;
@@ -64,7 +65,7 @@ impl Shares {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use wharf_cluster::model::Delegate;
+    use wharf_model::Delegate;
 
     #[test]
     fn a_slow_download_holds_up_only_the_sources_of_its_user() {

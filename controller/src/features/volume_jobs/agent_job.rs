@@ -13,11 +13,12 @@ use crate::leader::{
     agent_errors,
     dispatcher::{AgentStream, Replies, Sessions},
 };
-use wharf_cluster::{backup::describe_backup_owner, ids::NodeId, state::State};
+use wharf_model::ids::NodeId;
 use wharf_proto::v1::{
     OpenVolume, StepFailure, StreamData, VolumeReply, VolumeStep, open_stream::What, stream_data::Data,
     volume_step::Step,
 };
+use wharf_replicated::{backup::describe_backup_owner, state::State};
 
 /// Longest time without progress. It is longer than the agents' own timeouts, so that their more specific
 /// errors come first.

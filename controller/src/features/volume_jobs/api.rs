@@ -25,16 +25,7 @@ use crate::{
     features::volume_jobs::{Job, JobVolume, MoveClient, TaskMover, VolumeMover},
     leader::dispatcher::{Sessions, require_sessions},
 };
-use wharf_cluster::{
-    access::{Action, Refusal, Subject, check_backup_policy, find_service_owner, hide_foreign_names},
-    backup::{check_path_permit, find_stack_without_stand_in, list_nodes_with_restic},
-    command::Command,
-    directories::{CopiedVolumes, list_companions, select_copied_volumes},
-    ids::NodeId,
-    model::{BackupPolicy, RUN_STACK, Volume},
-    state::State,
-    trust::choose_trusted_nodes,
-};
+use wharf_model::{BackupPolicy, RUN_STACK, Volume, ids::NodeId};
 use wharf_proto::{
     attach_advice,
     convert::{check_snapshot_name, check_stored_volume_name, parse_copy_mode},
@@ -42,6 +33,14 @@ use wharf_proto::{
         Cause, MoveTaskRequest, MoveVolumeProgress, MoveVolumeRequest, VolumeJobProgress, VolumeJobRequest,
         volume_job_request::What,
     },
+};
+use wharf_replicated::{
+    access::{Action, Refusal, Subject, check_backup_policy, find_service_owner, hide_foreign_names},
+    backup::{check_path_permit, find_stack_without_stand_in, list_nodes_with_restic},
+    command::Command,
+    directories::{CopiedVolumes, list_companions, select_copied_volumes},
+    state::State,
+    trust::choose_trusted_nodes,
 };
 use wharf_units::{CommandLine, text::quote_word};
 

@@ -18,12 +18,9 @@ use super::{
     repositories::Access,
     rounds::is_fresh,
 };
-use wharf_cluster::{
-    backup::{CommandTime, describe_backup_owner, find_commands, list_cluster_names},
-    ids::Timestamp,
-    model::CopyMode,
-};
+use wharf_model::{CopyMode, ids::Timestamp};
 use wharf_proto::v1::{NoArguments, UploadBackup, VolumeReply, volume_step::Step};
+use wharf_replicated::backup::{CommandTime, describe_backup_owner, find_commands, list_cluster_names};
 
 /// Size up to which an agent copies the unchanged files of a volume, too, so that one attempt suffices.
 const FIRST_ALLOWANCE: u64 = 64 << 20;

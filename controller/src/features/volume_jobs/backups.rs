@@ -18,14 +18,13 @@ use super::{
     repositories::{self, Access},
     sharing::{read_last_warning, warn_if_same_disk, warn_if_unshared},
 };
-use wharf_cluster::{
+use wharf_model::{BackupResult, BackupWarnings, ids::Timestamp};
+use wharf_proto::v1::VolumeJobRequest;
+use wharf_replicated::{
     backup::{DueBackup, add_saved_together, describe_pause, find_due_backups},
     command::Command,
-    ids::Timestamp,
-    model::{BackupResult, BackupWarnings},
     state::State,
 };
-use wharf_proto::v1::VolumeJobRequest;
 
 /// Longest time for a backup. This also ends a backup whose agent is too old to report its progress.
 const MAX_DURATION: Duration = Duration::from_secs(24 * 3600);

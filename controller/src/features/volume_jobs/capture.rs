@@ -19,7 +19,7 @@ use super::{
     csi::DriverSnapshots,
     rounds::{Rounds, is_in_use},
 };
-use wharf_cluster::model::CopyMode;
+use wharf_model::CopyMode;
 use wharf_proto::v1::{CopyRound, NoArguments, volume_step::Step};
 
 /// Volume with the stream to the agent that has it.

@@ -9,13 +9,14 @@ use tonic::Status;
 
 use super::{Job, JobVolume, agent_job::AgentJob, locks::Resource};
 use crate::leader::dispatcher::Sessions;
-use wharf_cluster::{ids::NodeId, model::Volume, state::State};
+use wharf_model::{Volume, ids::NodeId};
 use wharf_proto::{
     project::join_paths,
     v1::{
         FindConflicts, OpenVolume, ResolveConflicts, VolumeJobRequest, open_stream::What, volume_step::Step,
     },
 };
+use wharf_replicated::state::State;
 use wharf_units::text::escape_value;
 
 /// Longest time that an apply waits for the nodes. It is well below the timeout of clients.

@@ -11,13 +11,12 @@ use anyhow::{Context, Result, anyhow, bail};
 
 use super::{Job, JobVolume, agent_job::AgentJob, job::wait_for_state};
 use crate::features::volume_jobs::change_csi_record;
-use wharf_cluster::{
+use wharf_model::{CopyMode, CsiAttachment, CsiCopyState, CsiVolume, error::Obstacle};
+use wharf_proto::v1::{NoArguments, SavedCopy, volume_step::Step};
+use wharf_replicated::{
     csi::{add_snapshot, check_no_dependents, find_controller, finish_restore, plan_volume, start_restore},
-    error::Obstacle,
-    model::{CopyMode, CsiAttachment, CsiCopyState, CsiVolume},
     state::State,
 };
-use wharf_proto::v1::{NoArguments, SavedCopy, volume_step::Step};
 
 /// Longest time for which containers stay paused for a driver. It is below the 30 seconds after which agents
 /// resume them by themselves.

@@ -5,10 +5,9 @@ use std::sync::Arc;
 use anyhow::{Context, Result, anyhow};
 
 use crate::core::{Core, propose::WriteError};
-use wharf_cluster::{
+use wharf_model::{CsiVolume, error::Obstacle};
+use wharf_replicated::{
     command::Command,
-    error::Obstacle,
-    model::CsiVolume,
     state::{Rejection, State},
 };
 

@@ -9,8 +9,8 @@ use super::{
     repositories::{self, Access},
     restore::{LATEST, choose_backups},
 };
-use wharf_cluster::{access::Action, backup::list_cluster_names};
 use wharf_proto::v1::{SavedCopy, StepFailure};
+use wharf_replicated::{access::Action, backup::list_cluster_names};
 
 /// Returns a volume under each of its former names.
 pub(super) fn list(job: &Job, volume: &JobVolume) -> Vec<JobVolume> {

@@ -7,7 +7,8 @@ use futures::FutureExt;
 use tonic::Status;
 
 use super::{VolumeMover, job::wait_for_state};
-use wharf_cluster::{model::StandbyPhase, state::State};
+use wharf_model::StandbyPhase;
+use wharf_replicated::state::State;
 
 impl VolumeMover {
     /// Begins the handover, and sends its result in the background.

@@ -8,8 +8,8 @@ use super::{
     restore::{Origin, choose_backups, open_backups},
     snapshots,
 };
-use wharf_cluster::{access::Action, backup::list_cluster_names};
 use wharf_proto::v1::SavedCopy;
+use wharf_replicated::{access::Action, backup::list_cluster_names};
 
 /// Returns `volumes` without the inner volumes that have no part in `origin`.
 pub(super) async fn select(job: &Job, volumes: &[JobVolume], origin: Origin<'_>) -> Result<Vec<JobVolume>> {

@@ -25,20 +25,22 @@ use super::{
     locks::{Resource, ResourceGuard},
 };
 use crate::{core::Core, features::scaling::Lease, leader::dispatcher::Sessions};
-use wharf_cluster::{
+use wharf_leader::scaling::Purpose;
+use wharf_model::{
+    DataId, NodeState, PointData, TaskState, UnfinishedWork,
+    ids::{NodeId, ServiceId},
+};
+use wharf_proto::attach_advice;
+use wharf_proto::v1::{Cause, RunCommand, SavedCopy, StepFailure, VolumeJobProgress, volume_step::Step};
+use wharf_replicated::{
     access::Rights,
     backup::{
         BackupCommand, CommandTime, find_commands, find_service_without_task, list_services_to_keep_awake,
     },
     command::Command,
-    ids::{NodeId, ServiceId},
-    model::{DataId, NodeState, PointData, TaskState, UnfinishedWork},
-    scaling::Purpose,
     sleep::is_about_to_run,
     state::State,
 };
-use wharf_proto::attach_advice;
-use wharf_proto::v1::{Cause, RunCommand, SavedCopy, StepFailure, VolumeJobProgress, volume_step::Step};
 
 /// Largest number of tasks that a note names.
 const MAX_NAMED_TASKS: usize = 5;
@@ -187,7 +189,7 @@ impl Job {
 
     pub(super) fn send_copies(&self, mut copies: Vec<SavedCopy>) {
         for copy in &mut copies {
-            copy.stack = wharf_cluster::backup::StoredBackup::with_owner(&copy.stack).stack;
+            copy.stack = wharf_replicated::backup::StoredBackup::with_owner(&copy.stack).stack;
         }
         self.send(Ok(VolumeJobProgress { copies, ..Default::default() }));
     }
@@ -227,7 +229,7 @@ impl Job {
     pub(super) fn check_hold(&self, volumes: &[&JobVolume]) -> Result<()> {
         // This is a dry run, so the id of the hold does not matter.
         let command = create_hold_command(volumes, 0);
-        Ok(wharf_cluster::handlers::derive_events(&self.core.published.state(), &command).map(drop)?)
+        Ok(wharf_replicated::handlers::derive_events(&self.core.published.state(), &command).map(drop)?)
     }
 
     /// Stops the tasks that use the volumes, and waits until they have ended. No task starts until the hold

@@ -9,18 +9,20 @@ use anyhow::{Context, Result, anyhow, bail};
 
 use super::{locks::Resource, repositories::Access};
 use crate::core::Core;
-use wharf_cluster::{
+use wharf_model::{
+    BackupPolicy, ClusterRepository, CopyMode, RUN_STACK, Volume,
+    ids::{NodeId, VolumeId},
+};
+use wharf_proto::v1::{OpenRepository, volume_step::Step};
+use wharf_replicated::{
     access::{Rights, Subject, check_backup_policy},
     backup::{
         Repository, SET_REPOSITORY_COMMAND, Section, advise_restore, check_scheduled_path, choose_copy_mode,
         find_backup_policy,
     },
     command::Command,
-    ids::{NodeId, VolumeId},
-    model::{BackupPolicy, ClusterRepository, CopyMode, RUN_STACK, Volume},
     state::State,
 };
-use wharf_proto::v1::{OpenRepository, volume_step::Step};
 
 /// Volume whose data is in a directory of one node, or in a CSI driver.
 #[derive(Clone)]

@@ -2,8 +2,9 @@
 //! has made after the backup of the state, and learns of one when a user restores it.
 
 use super::{Job, JobVolume};
-use wharf_cluster::{command::Command, ids::Timestamp, model::BackupResult};
+use wharf_model::{BackupResult, ids::Timestamp};
 use wharf_proto::v1::SavedCopy;
+use wharf_replicated::command::Command;
 
 /// Records each of the `loaded` backups that is later than the last known one, and precedes the restore of
 /// the cluster.

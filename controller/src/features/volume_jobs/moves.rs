@@ -33,16 +33,14 @@ use crate::{
     core::{Core, propose::WriteError},
     leader::dispatcher::Sessions,
 };
-use wharf_cluster::{
-    command::Command,
-    event::Event,
-    handlers::derive_events,
+use wharf_model::{
+    CopyMode, VolumeMove,
     ids::{NodeId, RequestId},
-    model::{CopyMode, VolumeMove},
 };
 use wharf_proto::v1::{
     NoArguments, NodeImagesRequest, PullNodeImage, node_images_request, open_stream::What, volume_step::Step,
 };
+use wharf_replicated::{command::Command, event::Event, handlers::derive_events};
 
 /// Move of one volume.
 pub(crate) struct VolumeMover {

@@ -4,12 +4,14 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use anyhow::{Context, Result};
-use wharf_cluster::{
+use wharf_model::{
+    BackupResult, DataId, Volume,
+    ids::{NodeId, Timestamp},
+};
+use wharf_replicated::{
     access::Action,
     backup::{WrittenPath, list_cluster_names, list_nodes_with_restic, name_stand_in},
     command::Command,
-    ids::{NodeId, Timestamp},
-    model::{BackupResult, DataId, Volume},
     state::State,
     trust::choose_trusted_nodes,
 };

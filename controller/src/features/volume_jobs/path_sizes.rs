@@ -15,15 +15,14 @@ use anyhow::{Context, Result};
 
 use super::{agent_job::AgentJob, path_backups};
 use crate::{core::Core, leader::dispatcher::Sessions};
-use wharf_cluster::{
+use wharf_leader::releases::points::MAX_HOST_PATH_BYTES;
+use wharf_model::{ids::Timestamp, timetable::Timetable};
+use wharf_proto::v1::{EstimatePoint, OpenVolume, open_stream::What, volume_step::Step};
+use wharf_replicated::{
     backup::{WrittenPath, list_paths_to_measure, name_stand_in},
     command::Command,
-    ids::Timestamp,
-    releases::points::MAX_HOST_PATH_BYTES,
     state::State,
-    timetable::Timetable,
 };
-use wharf_proto::v1::{EstimatePoint, OpenVolume, open_stream::What, volume_step::Step};
 use wharf_units::text::clean_output_line;
 
 /// Largest number of files of a path that is saved unasked.

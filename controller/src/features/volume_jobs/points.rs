@@ -1,4 +1,4 @@
-//! Takes the steps of restore points. `wharf_cluster::releases::points` says what is due, and the state has
+//! Takes the steps of restore points. `wharf_leader::releases::points` says what is due, and the state has
 //! each step, so a new leader repeats the present one.
 //!
 //! * `lead`: follows the point of one stack, and reports the results of its steps
@@ -22,10 +22,8 @@ use crate::{
     core::Core,
     leader::{LoopResult, dispatcher::Sessions},
 };
-use wharf_cluster::{
-    event::Event,
-    releases::points::{find_next_expiry, find_work, list_chores},
-};
+use wharf_leader::releases::points::{find_next_expiry, find_work, list_chores};
+use wharf_replicated::event::Event;
 
 /// Longest time between two searches for work, for which the leader has seen no event.
 const INTERVAL: Duration = Duration::from_secs(10);

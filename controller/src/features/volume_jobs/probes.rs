@@ -21,14 +21,13 @@ use crate::{
     core::Core,
     leader::{LoopResult, dispatcher::Sessions},
 };
-use wharf_cluster::{
+use wharf_model::{BackupResult, ids::NodeId};
+use wharf_proto::v1::{OpenRepository, OpenVolume, StepFailure, open_stream::What, volume_step::Step};
+use wharf_replicated::{
     backup::{UntriedDirectory, list_untried_directories},
     command::Command,
     event::Event,
-    ids::NodeId,
-    model::BackupResult,
 };
-use wharf_proto::v1::{OpenRepository, OpenVolume, StepFailure, open_stream::What, volume_step::Step};
 
 const INTERVAL: Duration = Duration::from_secs(2);
 /// Time for a node to answer. It waits up to a minute for the file system.

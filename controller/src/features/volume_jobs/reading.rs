@@ -15,13 +15,10 @@ use super::{
     snapshots,
 };
 use crate::{access::Call, core::Core, leader::dispatcher::Sessions};
-use wharf_cluster::{
-    backup::{STATE_TAG, Section, list_cluster_names},
-    ids::NodeId,
-    model::ClusterRepository,
-};
+use wharf_model::{ClusterRepository, ids::NodeId};
 use wharf_problems::RepositoryReading;
 use wharf_proto::v1::{OpenRepository, OpenVolume, StepFailure, open_stream::What, volume_step::Step};
+use wharf_replicated::backup::{STATE_TAG, Section, list_cluster_names};
 
 /// Each job of an agent needs the name of a volume, although a probe uses none.
 const PROBE_VOLUME: &str = "wharf-reading-probe";

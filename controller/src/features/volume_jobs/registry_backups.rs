@@ -11,15 +11,14 @@ use super::{
     agent_job::AgentJob,
     repositories::{self, Access},
 };
-use wharf_cluster::{
+use wharf_model::{ClusterRepository, RegistryReplica, ids::NodeId};
+use wharf_problems::describe_failed_registry_backup;
+use wharf_proto::v1::{NoArguments, UploadBackup, volume_step::Step};
+use wharf_replicated::{
     backup::{REGISTRY_TAG, Section},
-    ids::NodeId,
-    model::{ClusterRepository, RegistryReplica},
     state::State,
     trust::choose_trusted_nodes,
 };
-use wharf_problems::describe_failed_registry_backup;
-use wharf_proto::v1::{NoArguments, UploadBackup, volume_step::Step};
 
 /// Stores the registry, and returns a remark or an empty text. The error is the warning about a failure.
 pub(super) async fn store_registry(

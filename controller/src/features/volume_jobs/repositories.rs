@@ -9,7 +9,12 @@ use super::{
     former_names,
     restore::format_time,
 };
-use wharf_cluster::{
+use wharf_model::{BackupPolicy, RepositoryCheck, ids::Timestamp};
+use wharf_proto::v1::{
+    ListPoints, NoArguments, OpenRepository, PointStep, RemoveBackups, SavedCopy, StepFailure, point_step,
+    volume_step::Step,
+};
+use wharf_replicated::{
     access::Action,
     backup::{
         StoredBackup, check_backup_permit, find_backup_policy, find_default_start, find_expired,
@@ -17,12 +22,6 @@ use wharf_cluster::{
         list_volume_points,
     },
     command::Command,
-    ids::Timestamp,
-    model::{BackupPolicy, RepositoryCheck},
-};
-use wharf_proto::v1::{
-    ListPoints, NoArguments, OpenRepository, PointStep, RemoveBackups, SavedCopy, StepFailure, point_step,
-    volume_step::Step,
 };
 
 /// Largest number of expired backups that are deleted after a new backup, so that its result can name them

@@ -33,15 +33,15 @@ use super::{
     repositories::{self, Access},
     snapshots, standbys,
 };
-use wharf_cluster::{
+use wharf_model::{UnfinishedRestore, UnfinishedWork};
+use wharf_proto::v1::{NoArguments, SavedCopy, volume_step::Step};
+use wharf_replicated::{
     access::Action,
     backup::{RESTORE_SNAPSHOT_DAYS, RESTORE_SNAPSHOTS, has_other_writer, list_cluster_names},
     command::Command,
     handlers::derive_events,
-    model::{UnfinishedRestore, UnfinishedWork},
     state::State,
 };
-use wharf_proto::v1::{NoArguments, SavedCopy, volume_step::Step};
 use wharf_units::format_utc;
 
 /// Word for the newest backup.

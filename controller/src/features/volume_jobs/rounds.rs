@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use wharf_cluster::state::State;
+use wharf_replicated::state::State;
 
 /// A round that takes at most this long leaves few changes for the next one.
 const SHORT_ROUND: Duration = Duration::from_millis(300);

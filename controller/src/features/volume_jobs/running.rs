@@ -15,13 +15,12 @@ use crate::{
     base::shared_limit::Place,
     core::{Core, Extension},
 };
-use wharf_cluster::{
+use wharf_model::{RUN_STACK, ids::Timestamp};
+use wharf_proto::v1::{EndedVolumeJob, RunningVolumeJob, StepProgress};
+use wharf_replicated::{
     access::{Action, Rights, Subject},
-    ids::Timestamp,
-    model::RUN_STACK,
     state::State,
 };
-use wharf_proto::v1::{EndedVolumeJob, RunningVolumeJob, StepProgress};
 
 /// Reason for the end of a job that a user has cancelled.
 const CANCELLED: &str = "a user has cancelled it";

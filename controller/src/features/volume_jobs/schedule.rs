@@ -18,7 +18,7 @@ use crate::{
     core::Core,
     leader::{LoopResult, dispatcher::Sessions},
 };
-use wharf_cluster::backup::{find_due_backups, find_due_checks, find_due_state_backup};
+use wharf_replicated::backup::{find_due_backups, find_due_checks, find_due_state_backup};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Time for agents to connect to a new leader. Until then, a backup waits for its nodes instead of failing.

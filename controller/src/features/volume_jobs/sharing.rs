@@ -8,14 +8,13 @@ use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::time::timeout;
 
 use super::{Job, agent_job::AgentJob};
-use wharf_cluster::{
-    backup::{Repository, list_nodes_with_restic},
-    ids::NodeId,
-    model::BackupHistory,
-    trust::choose_trusted_nodes,
-};
+use wharf_model::{BackupHistory, ids::NodeId};
 use wharf_problems::{describe_unshared_repository, read_backup_warnings};
 use wharf_proto::v1::{FindBackup, OpenVolume, open_stream::What, volume_step::Step};
+use wharf_replicated::{
+    backup::{Repository, list_nodes_with_restic},
+    trust::choose_trusted_nodes,
+};
 
 /// Largest number of nodes that look for a backup.
 const MAX_NODES: usize = 3;

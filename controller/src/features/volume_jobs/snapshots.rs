@@ -13,11 +13,11 @@ use super::{
     locks::Resource,
     standbys,
 };
-use wharf_cluster::{
+use wharf_proto::v1::{NoArguments, SavedCopy, volume_step::Step};
+use wharf_replicated::{
     access::Action,
     backup::{StoredBackup, list_cluster_names},
 };
-use wharf_proto::v1::{NoArguments, SavedCopy, volume_step::Step};
 
 /// Makes a snapshot `name` of each volume. All of them have the data of one moment.
 pub(super) async fn create(job: &Job, volumes: &[JobVolume], name: &str) -> Result<()> {

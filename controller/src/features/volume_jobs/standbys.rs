@@ -10,12 +10,8 @@ use anyhow::{Result, bail};
 
 use super::{Job, JobVolume, job::wait_for_state};
 use crate::core::propose::WriteError;
-use wharf_cluster::{
-    command::Command,
-    ids::NodeId,
-    model::{NodeState, StandbyStep},
-    state::State,
-};
+use wharf_model::{NodeState, StandbyStep, ids::NodeId};
+use wharf_replicated::{command::Command, state::State};
 
 /// Number of attempts to begin an epoch. The command is rejected if the leader's loop for standbys changes
 /// the volume's record between the read and the proposal.

@@ -12,7 +12,7 @@ use crate::{
     features::volume_jobs::{Job, StateWork},
     leader::dispatcher::require_sessions,
 };
-use wharf_cluster::model::{BackupPolicy, DefaultBackups};
+use wharf_model::{BackupPolicy, DefaultBackups};
 use wharf_proto::{
     convert::convert_cluster_repository,
     v1::{self, BackupJobRequest, VolumeJobProgress, backup_job_request::What},

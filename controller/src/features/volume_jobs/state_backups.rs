@@ -26,19 +26,21 @@ use crate::{
     features::disaster::backup_file::{create_header, write_backup},
     leader::dispatcher::Sessions,
 };
-use wharf_cluster::{
+use wharf_model::{
+    BackupHistory, BackupPolicy, BackupResult, BackupWarnings, ClusterRepository, DefaultBackups,
+    ids::{NodeId, RequestId, Timestamp},
+};
+use wharf_proto::v1::{NoArguments, OpenRepository, UploadBackup, volume_step::Step};
+use wharf_replicated::{
     backup::{
         SET_REPOSITORY_COMMAND, STATE_TAG, Section, choose_default_backups, list_cluster_names,
         list_nodes_with_restic,
     },
     command::Command,
     event::Event,
-    ids::{NodeId, RequestId, Timestamp},
-    model::{BackupHistory, BackupPolicy, BackupResult, BackupWarnings, ClusterRepository, DefaultBackups},
     state::{State, apply},
     trust::choose_trusted_nodes,
 };
-use wharf_proto::v1::{NoArguments, OpenRepository, UploadBackup, volume_step::Step};
 
 /// Largest number of nodes that try to open the repository. Each may wait a minute for its server.
 const MAX_NODES: usize = 3;

@@ -36,17 +36,15 @@ use crate::{
     core::{Core, propose::WriteError},
     leader::dispatcher::Sessions,
 };
-use wharf_cluster::{
-    command::Command,
-    handlers::derive_events,
+use wharf_model::{
+    CopyMode, Mode, NodeState,
     ids::{NodeId, RequestId, TaskId},
-    model::{CopyMode, Mode, NodeState},
-    state::State,
 };
 use wharf_proto::v1::{
     NoArguments, OpenTaskMove, TaskMoveStep, TaskPart, open_stream::What, task_move_step::Step as MoveStep,
     volume_step::Step,
 };
+use wharf_replicated::{command::Command, handlers::derive_events, state::State};
 
 /// Time in which the new node reports that the container runs.
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(30);

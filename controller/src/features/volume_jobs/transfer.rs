@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 use tonic::Status;
 
 use super::{RunningJob, agent_job::AgentJob, rounds::Rounds};
-use wharf_cluster::model::CopyMode;
+use wharf_model::CopyMode;
 use wharf_proto::v1::{
     AcceptMove, CopyRound, FileUpdates, MoveVolumeProgress, NoArguments, StepProgress, VolumeReply,
     file_update::Update, volume_step::Step,

@@ -27,11 +27,8 @@ use crate::{
     core::Core,
     leader::{LoopResult, dispatcher::Sessions},
 };
-use wharf_cluster::{
-    ids::NodeId,
-    model::{CsiCopyState, UnfinishedRestore, UnfinishedWork, Volume},
-    state::State,
-};
+use wharf_model::{CsiCopyState, UnfinishedRestore, UnfinishedWork, Volume, ids::NodeId};
+use wharf_replicated::state::State;
 
 /// Time for agents to connect, after which their commands fail.
 const CONNECT_TIME: Duration = Duration::from_secs(60);

@@ -13,11 +13,12 @@ use super::{
     agent_job::{AgentJob, MAX_SILENCE},
 };
 use crate::{core::Core, leader::dispatcher::Sessions};
-use wharf_cluster::{command::Command, ids::NodeId, model::Node};
+use wharf_model::{Node, ids::NodeId};
 use wharf_proto::v1::{
     DirectoryIdentity, FileUpdates, NoArguments, OpenVolume, UploadDirectoryRequest, file_update::Update,
     open_stream::What, volume_step::Step,
 };
+use wharf_replicated::command::Command;
 
 /// Types of the files that an upload can create, as in `st_mode`: directories, regular files and links.
 const FILE_TYPES: [u32; 3] = [0o040_000, 0o100_000, 0o120_000];

@@ -113,14 +113,13 @@ use returning_nodes::ReturningNodes;
 use session::{Outbox, Session, SessionContext};
 use start_order::WaitingTasks;
 use task_announcements::{ChangesByNetwork, TaskAnnouncements};
-use wharf_cluster::{
-    command::Command,
+use wharf_model::{
+    NodeState,
     ids::NodeId,
-    model::NodeState,
     planted_bugs::{self, Bug},
-    state::State,
 };
 use wharf_proto::v1::{OpenStream, controller_message::Message};
+use wharf_replicated::{command::Command, state::State};
 
 /// Longest time for a node's agent to connect after the node has joined.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
@@ -201,7 +200,7 @@ pub struct DispatcherState {
     /// Addresses of all controllers.
     controllers: Vec<String>,
     /// Addresses that may connect to the ports of databases.
-    machine_addresses: BTreeSet<wharf_cluster::model::AddressRange>,
+    machine_addresses: BTreeSet<wharf_model::AddressRange>,
     node_count: usize,
     /// Time until which agents may still be connecting to this new leader: twice the timeout of a node. Until
     /// then, each new session postpones the detection of silent nodes.

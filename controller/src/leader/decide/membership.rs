@@ -18,7 +18,8 @@ use crate::{
     peers::transport::PeerInfo,
     raft::{PeerState, RaftStatus, Role},
 };
-use wharf_cluster::{error::Obstacle, ids::ControllerId, level::Level, model::Controller, state::State};
+use wharf_model::{Controller, error::Obstacle, ids::ControllerId, level::Level};
+use wharf_replicated::state::State;
 
 /// Largest lag, in entries, with which a learner may become a voter.
 const MAX_VOTER_LAG: u64 = 256;
@@ -187,7 +188,7 @@ mod tests {
     use super::*;
     use crate::base::test_commands::execute;
     use crate::raft::PeerProgress;
-    use wharf_cluster::command::Command;
+    use wharf_replicated::command::Command;
 
     /// Creates a table of these controllers; those in `learners` do not vote.
     fn table(ids: &[u64], learners: &[u64]) -> State {

@@ -6,12 +6,11 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use wharf_cluster::{
-    command::Command,
+use wharf_model::{
+    NodeState, RolloutState,
     ids::{NodeId, ServiceId, Timestamp},
-    model::{NodeState, RolloutState},
-    state::State,
 };
+use wharf_replicated::{command::Command, state::State};
 
 /// Returns the service whose update `command` completes, if a node of its new tasks has missed a heartbeat
 /// before their `monitor` time ended. `find_silence` returns for how long a node's heartbeat is overdue.

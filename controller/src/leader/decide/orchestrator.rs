@@ -4,13 +4,9 @@
 use std::time::Duration;
 
 use super::monitor_ends::find_unconfirmed;
-use wharf_cluster::{
-    command::Command,
-    event::Event,
-    ids::{NodeId, Timestamp},
-    orchestrator::{Limits, ReconcileQueue, Reconciliation, reconcile},
-    state::State,
-};
+use wharf_leader::orchestrator::{Limits, ReconcileQueue, Reconciliation, reconcile};
+use wharf_model::ids::{NodeId, Timestamp};
+use wharf_replicated::{command::Command, event::Event, state::State};
 
 /// Time after which the end of an update is decided again, if it waits for a message of a node.
 const CONFIRMATION_INTERVAL: Duration = Duration::from_millis(100);

@@ -1,9 +1,8 @@
 //! Decisions of the scheduler, which selects nodes for tasks. They are due whenever a task needs a node or
 //! the available resources have changed.
 
-use wharf_cluster::{
-    command::Command, event::Event, orchestrator::ReconcileQueue, scheduler::schedule, state::State,
-};
+use wharf_leader::{orchestrator::ReconcileQueue, scheduler::schedule};
+use wharf_replicated::{command::Command, event::Event, state::State};
 
 /// Scheduler of the current leader.
 #[derive(Debug)]

@@ -23,7 +23,7 @@ use super::{
 };
 use crate::base::shared_limit::{Holder, Place, ShareSizes, SharedLimit};
 use crate::core::Core;
-use wharf_cluster::ids::NodeId;
+use wharf_model::ids::NodeId;
 use wharf_proto::{
     interact::MAX_NODE_STREAMS,
     v1::{OpenStream, StreamData, open_stream::What},

@@ -9,7 +9,7 @@ use std::{
 use parking_lot::Mutex;
 
 use super::sessions::Sessions;
-use wharf_cluster::ids::NodeId;
+use wharf_model::ids::NodeId;
 use wharf_proto::v1::PushRequest;
 
 /// Requests of users for which nodes push images.

@@ -18,8 +18,8 @@ use super::{
     sessions::{SessionSignals, Sessions},
 };
 use crate::core::Core;
-use wharf_cluster::ids::{NodeId, TaskId};
 use wharf_identity::TcpMonitor;
+use wharf_model::ids::{NodeId, TaskId};
 use wharf_proto::{
     NODE_REMOVED_HEADER,
     convert::parse_file_kind,

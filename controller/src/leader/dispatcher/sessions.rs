@@ -24,12 +24,10 @@ use crate::{
     core::{Core, Extension, Extensions},
     leader::{Features, offload},
 };
-use wharf_cluster::{
-    ids::{NodeId, Timestamp},
-    state::State,
-};
 use wharf_identity::{TcpMonitor, TcpState};
+use wharf_model::ids::{NodeId, Timestamp};
 use wharf_proto::v1::LoadQuery;
+use wharf_replicated::state::State;
 
 /// Number of sessions that may build their messages at the same time. See `wait_for_permit` in
 /// `session_stream.rs` for the reason.

@@ -14,7 +14,7 @@ use crate::raft::{
     Unreachable,
     byte_budget::{ByteBudget, Reservation},
 };
-use wharf_cluster::ids::ControllerId;
+use wharf_model::ids::ControllerId;
 use wharf_proto::v1::{RaftMessages, raft_api_client::RaftApiClient};
 
 /// Batches that may wait for a peer. Further ones are dropped, and Raft is notified.

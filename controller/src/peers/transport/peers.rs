@@ -25,8 +25,8 @@ use tonic::{
 
 use super::{error_message::describe_error, link::Link};
 use crate::replica::{PublishedState, Raft};
-use wharf_cluster::{ids::ControllerId, level::Level};
 use wharf_identity::{CredentialsCell, DialError, channel, connect, raft_channel};
+use wharf_model::{ids::ControllerId, level::Level};
 use wharf_proto::v1::{Greeting, raft_api_client::RaftApiClient};
 
 // Metadata with which a controller introduces itself when it opens a stream.

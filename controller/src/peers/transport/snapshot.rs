@@ -9,7 +9,7 @@ use tonic::{Request, Status};
 
 use super::{MAX_GRPC_MESSAGE_BYTES, Peers, error_message::describe_error};
 use crate::raft::OutgoingSnapshot;
-use wharf_cluster::ids::ControllerId;
+use wharf_model::ids::ControllerId;
 use wharf_proto::v1::{SnapshotChunk, raft_api_client::RaftApiClient};
 
 /// Capacity of the stream's queue, in chunks.

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 
 use super::ProposeReply;
 use crate::raft::reply::{ChangeError, Members, ProposeError, Reply};
-use wharf_cluster::planted_bugs::{self, Bug};
+use wharf_model::planted_bugs::{self, Bug};
 
 /// Callback for the result of an entry.
 pub(super) enum Waiter<T> {

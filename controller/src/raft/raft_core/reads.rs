@@ -15,7 +15,7 @@ use ::raft::{Raft, RawNode, StateRole};
 
 use crate::raft::reply::{ReadError, Reply};
 use crate::raft::storage::{LogView, Store};
-use wharf_cluster::planted_bugs::{self, Bug};
+use wharf_model::planted_bugs::{self, Bug};
 
 /// Largest number of reads that are not confirmed yet.
 const MAX_WAITING: usize = 1 << 16;

@@ -14,7 +14,7 @@ use super::pending::PendingWrite;
 use super::{CoreError, Effects, RaftCore, SendSnapshot, Write};
 use crate::raft::state_machine::StateMachine;
 use crate::raft::storage::{Batch, LogPosition, Store, encode_entry};
-use wharf_cluster::planted_bugs::{self, Bug};
+use wharf_model::planted_bugs::{self, Bug};
 
 /// Number of ticks after which a write counts as slow.
 const SLOW_WRITE_TICKS: u64 = 2;

@@ -11,12 +11,10 @@ use crate::{
     prompts::confirm,
 };
 use std::io::{IsTerminal, stdin};
-use wharf_cluster::{
-    access::Privilege,
-    model::{AccountKind, AddressRange},
-};
 use wharf_machines::account_rules;
+use wharf_model::{AccountKind, AddressRange};
 use wharf_proto::v1::{Account, GetRightsRequest};
+use wharf_replicated::access::Privilege;
 use wharf_units::{CommandLine, text::quote_word};
 
 /// Gives an account the addresses of `--allow`, if there are any, and returns those that it had before.

@@ -8,7 +8,7 @@ use crate::{
     output::{advise_wharf, print_line},
     steps::accounts,
 };
-use wharf_cluster::model::AccessKind;
+use wharf_model::AccessKind;
 use wharf_proto::v1::{AccessRecord, Group, access_record::Value};
 
 pub(crate) async fn run(client: &Client, command: GroupCommand) -> Result<()> {

@@ -19,8 +19,8 @@ use std::{
     path::Path,
     time::{Duration, UNIX_EPOCH},
 };
-use wharf_cluster::model::AccountKind;
 use wharf_identity::{AccessToken, ClientContext, ClusterUrl, LoginClient, OneTimeCode};
+use wharf_model::AccountKind;
 use wharf_proto::v1::{
     AccessRecord, Account, AccountSecret, Kind, access_record::Value, authenticate_request::Proof,
 };

@@ -5,8 +5,9 @@ use crate::{
     client::Client,
     failure::{Failure, Result},
 };
-use wharf_cluster::{access::Privilege, model::AccessKind};
+use wharf_model::AccessKind;
 use wharf_proto::v1::{AccessRecord, Permit, access_record::Value};
+use wharf_replicated::access::Privilege;
 
 /// Adds entries to the permit for a pattern of stacks, and returns a line with the result.
 pub(super) async fn add(client: &Client, stacks: String, allowed: &[String]) -> Result<String> {

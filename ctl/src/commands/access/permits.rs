@@ -11,7 +11,7 @@ use crate::{
     output::{advise_wharf, print_line},
     steps::accounts,
 };
-use wharf_cluster::model::AccessKind;
+use wharf_model::AccessKind;
 
 pub(crate) async fn run(client: &Client, command: PermitCommand) -> Result<()> {
     match command {

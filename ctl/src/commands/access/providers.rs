@@ -10,9 +10,11 @@ use crate::{
     steps::accounts,
 };
 use std::{collections::BTreeMap, time::Duration};
-use wharf_cluster::ids::{Millis, to_millis};
-use wharf_cluster::model::{AccessKind, GITHUB_ISSUER};
 use wharf_identity::oidc::ProviderClient;
+use wharf_model::{
+    AccessKind, GITHUB_ISSUER,
+    ids::{Millis, to_millis},
+};
 use wharf_proto::v1::{AccessRecord, LoginRule, Provider, access_record::Value};
 use wharf_units::text::quote_word;
 

@@ -9,7 +9,7 @@ use crate::{
     steps::accounts,
 };
 use anyhow::anyhow;
-use wharf_cluster::model::AccessKind;
+use wharf_model::AccessKind;
 use wharf_proto::v1::{AccessRecord, Quota, QuotaUsage, access_record::Value};
 
 /// Resource that a quota can limit.

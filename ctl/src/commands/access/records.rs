@@ -8,10 +8,7 @@ use crate::{
     output::{advise_wharf, print_line, print_list},
     steps::accounts::request,
 };
-use wharf_cluster::{
-    keywords::Keyword,
-    model::{AccessKind, AccountKind},
-};
+use wharf_model::{AccessKind, AccountKind, keywords::Keyword};
 use wharf_proto::v1::{AccessRecord, Account, RemoveAccessRequest, StoreAccessRequest, access_record::Value};
 
 /// Returns a record, or `None` if it does not exist.

@@ -7,7 +7,7 @@ use crate::{
     operations::rights::request_rights,
     output::{Table, print_line, print_name, print_value, time::format_timestamp},
 };
-use wharf_cluster::access::{Action, Rights};
+use wharf_replicated::access::{Action, Rights};
 
 pub(super) async fn print_identity(client: &Client, format: Format) -> Result<()> {
     let (identity, rights) = request_rights(client, "").await?;

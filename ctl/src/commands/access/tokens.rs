@@ -15,8 +15,8 @@ use crate::{
     steps::accounts,
 };
 use std::time::Duration;
-use wharf_cluster::model::{AccessKind, AccountKind, AddressRange};
 use wharf_identity::AccessToken;
+use wharf_model::{AccessKind, AccountKind, AddressRange};
 use wharf_proto::v1::{AccessRecord, Account, AccountSecret, access_record::Value};
 
 pub(super) async fn run(client: &Client, command: AccessTokenCommand) -> Result<()> {

@@ -13,7 +13,7 @@ use crate::{
     steps::accounts,
 };
 use std::time::{Duration, UNIX_EPOCH};
-use wharf_cluster::model::AccessKind;
+use wharf_model::AccessKind;
 use wharf_proto::v1::{AccessRecord, Account, access_record::Value};
 
 pub(crate) async fn run(client: &Client, command: UserCommand) -> Result<()> {

@@ -14,7 +14,7 @@ use crate::{
     steps::adoptions,
 };
 use std::collections::{BTreeMap, BTreeSet};
-use wharf_cluster::model::CopyRole;
+use wharf_model::CopyRole;
 use wharf_proto::v1::{
     AdoptionFinish, DockerRemnant, Kind, Node, Service, Volume, adoption_reply::Reply,
     adoption_request::Step, mount,

@@ -17,9 +17,9 @@ use crate::{
 use std::collections::{BTreeMap, BTreeSet};
 use wharf_adopt::{Image, Plan};
 use wharf_client::images::{Reason, Unresolved, list_images};
-use wharf_cluster::model::{DOCKER_HUB, ImageParts, explicit_registry};
 use wharf_compose::Project;
 use wharf_image::ImageName;
+use wharf_model::{DOCKER_HUB, ImageParts, explicit_registry};
 use wharf_proto::v1::{AdoptedImage, AdoptedImages, Kind, Service, StackSpec, adoption_request::Step};
 use wharf_units::text::escape_value;
 

@@ -15,8 +15,9 @@ use std::{
     collections::BTreeSet,
     io::{IsTerminal, stdin},
 };
-use wharf_cluster::{access::list_service_privileges, model};
+use wharf_model as model;
 use wharf_proto::v1::{AdoptionRecords, Node, ServiceSpec, StackSpec, adoption_request::Step};
+use wharf_replicated::access::list_service_privileges;
 
 /// Asks about each of the `adoptions` that the cluster does not store, and then stores it. Afterwards, the
 /// command may act on all of them. `nodes` are all nodes of the cluster.

@@ -16,7 +16,7 @@ use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 use wharf_adopt::{Group, Image, Proxy, Stack, Survey};
 use wharf_client::images::list_images;
-use wharf_cluster::model::ImageParts;
+use wharf_model::ImageParts;
 use wharf_proto::v1::{
     AddSiteCertificateRequest, AdoptedContainer, AdoptedService, AdoptedVolume, AdoptionRecord,
     AdoptionRecords, CreateNetworkRequest, SetProxyRequest, adoption_request::Step,

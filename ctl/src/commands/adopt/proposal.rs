@@ -21,8 +21,8 @@ use std::{
 };
 use wharf_adopt::{Choices, ExternalNetwork, Files, Group, Plan, Survey, VolumeCopy};
 use wharf_client::apply::Stack;
-use wharf_cluster::{keywords::Keyword, model::format_slot_volume_name};
 use wharf_compose::{LoadInput, MountFrom, MountKind, Project};
+use wharf_model::{format_slot_volume_name, keywords::Keyword};
 use wharf_proto::remarks::NoteKind;
 use wharf_proto::v1::{
     self, Kind, Network, NetworkSpec, PlanStackResponse, StackSpec, Volume, offered_mount::Meaning,
@@ -196,7 +196,7 @@ impl Trial<'_> {
         client.check_stack_level(&spec).await?;
         for (name, paths) in stack.own_directories.iter().filter(|(_, paths)| !paths.is_empty()) {
             if let Some(service) = spec.services.get_mut(name) {
-                let (label, value) = wharf_cluster::model::ServiceSpec::create_adopted_files_label(paths);
+                let (label, value) = wharf_model::ServiceSpec::create_adopted_files_label(paths);
                 service.labels.insert(label, value);
             }
         }

@@ -11,7 +11,7 @@ use crate::{
 use futures::future::join_all;
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
-use wharf_cluster::model::NodeState;
+use wharf_model::NodeState;
 pub(super) use wharf_proto::v1::{AdoptionIntent as Intent, AdoptionPlace as Place, TakenImage};
 use wharf_proto::{
     adoption::keep_intent,

@@ -6,7 +6,7 @@ use crate::{
     output::advise_wharf,
 };
 use std::path::Path;
-use wharf_cluster::model::{expand::may_expand_to, format_slot_volume_name};
+use wharf_model::{expand::may_expand_to, format_slot_volume_name};
 use wharf_proto::v1::{
     AdoptedVolume, AdoptionPhase, Mount, Service, ServiceSpec, Volume, VolumeMount, VolumeSpec, mount::Kind,
 };

@@ -14,7 +14,7 @@ use crate::{
 };
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
-use wharf_cluster::model::expand::may_expand_to;
+use wharf_model::expand::may_expand_to;
 use wharf_proto::v1::{
     AdoptionPhase, CreateNetworkRequest, Kind, Network, Node, ProxyNode, Route, StackSpec,
     adoption_request::Step,

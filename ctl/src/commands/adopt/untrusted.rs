@@ -12,8 +12,9 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use wharf_adopt::{COMPOSE_FILE, Content, Files, Plan, Survey};
 use wharf_client::apply::Stack;
-use wharf_cluster::{access::is_route_label, model::expand::may_expand_to};
+use wharf_model::expand::may_expand_to;
 use wharf_proto::v1::{Kind, Network, Node, ServiceSpec, StackSpec, StoredFile, Volume};
+use wharf_replicated::access::is_route_label;
 
 /// Returns the nodes to survey: the `named` one, or else the trusted ones that are `answering`.
 pub(super) fn select_surveyed<'a>(

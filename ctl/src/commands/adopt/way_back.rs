@@ -25,7 +25,7 @@ use std::{
     time::Duration,
 };
 use tokio::time::{Instant, sleep};
-use wharf_cluster::model::ImageParts;
+use wharf_model::ImageParts;
 use wharf_proto::{
     kinds::{NETWORKS, STACKS},
     v1::{AdoptionPhase, Kind, RemoveVolumeRequest, Service, StackSpec, Volume, adoption_request::Step},

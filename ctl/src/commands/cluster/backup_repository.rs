@@ -18,11 +18,11 @@ use crate::{
     output::{print_line, print_sentence, print_value},
 };
 use std::{fs, path::Path};
-use wharf_cluster::backup::{NIGHTLY_SCHEDULE, Section};
 use wharf_proto::v1::{
     BackupJobRequest, DefaultBackups, NewClusterRepository, NoArguments, SavedCopy, Schedule,
     backup_job_request::What,
 };
+use wharf_replicated::backup::{NIGHTLY_SCHEDULE, Section};
 
 /// Runs an action of `wharf backup` that uses no backup file.
 pub(super) async fn run<'a>(open_client: impl Fn() -> Result<&'a Client>, args: &Backup) -> Result<()> {

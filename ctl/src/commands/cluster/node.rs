@@ -19,11 +19,11 @@ use crate::{
     },
 };
 use std::collections::BTreeMap;
-use wharf_cluster::trust::TRUST_LABEL;
 use wharf_proto::v1::{
     DeclareNodesDownRequest, ForgetNodeCopiesRequest, Kind, PlanRebalanceRequest, ReplaceNodeRequest,
     SetNodeLabelsRequest,
 };
+use wharf_replicated::trust::TRUST_LABEL;
 
 /// Returns how running tasks get to a node that is active again.
 async fn advise_on_return(client: &Client, node: &str) -> String {

@@ -13,7 +13,7 @@ use crate::{
 };
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
-use wharf_cluster::{keywords::Keyword, model::RebalanceGoal};
+use wharf_model::{RebalanceGoal, keywords::Keyword};
 use wharf_proto::v1::{
     PlanRebalanceRequest, RebalanceMove, RebalancePlan, RebalanceRequest, RebalancedNode, RebalancedService,
     Task, rebalance_progress::Stage,

@@ -20,13 +20,13 @@ use std::{
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
-use wharf_cluster::state::ACTIVATE_COMMAND;
 use wharf_codec::backup::{Backup, Header};
 use wharf_identity::{Credentials, CredentialsCell, Dialer, KeyAndRequest};
 use wharf_proto::v1::{
     Kind, RestoreBegin, RestoreRequest, RestoreResponse, control_api_client::ControlApiClient,
     restore_request::Part,
 };
+use wharf_replicated::state::ACTIVATE_COMMAND;
 use wharf_units::format_bytes;
 
 /// Maximum number of bytes of the backup in one message.

@@ -12,7 +12,7 @@ use crate::{
     steps::follow::list_stack_services,
 };
 use std::collections::BTreeMap;
-use wharf_cluster::model::{RUN_STACK, ServiceName};
+use wharf_model::{RUN_STACK, ServiceName};
 use wharf_proto::v1::{GetRequest, Kind, Service, Volume};
 use wharf_units::CommandLine;
 

@@ -15,7 +15,7 @@ use crate::{
 use serde::Serialize;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
-use wharf_cluster::model::{ImageParts, RUN_STACK, TaskState};
+use wharf_model::{ImageParts, RUN_STACK, TaskState};
 use wharf_proto::v1::{ContainerSpec, Kind, Service, Task};
 
 const DEFAULT_COLUMNS: &str = r"{{.Name}}\t{{.Image}}\t{{.Service}}\t{{.Node}}\t{{.Status}}\t{{.Ports}}";

@@ -21,8 +21,8 @@ use crate::{
     },
 };
 use std::{collections::BTreeSet, net::IpAddr};
-use wharf_cluster::{keywords::Keyword, model::RUN_IMAGE_LABEL};
 use wharf_compose::{Port, Project};
+use wharf_model::{RUN_IMAGE_LABEL, keywords::Keyword};
 use wharf_proto::{
     plans::has_changes,
     v1::{Release, Service, service_spec::Mode},

@@ -12,7 +12,7 @@ use crate::{
     steps::lists::print_list,
 };
 use std::collections::BTreeSet;
-use wharf_cluster::model::RUN_STACK;
+use wharf_model::RUN_STACK;
 use wharf_proto::{
     kinds::{CERTIFICATES, JOBS, ROUTES},
     v1::{GetRequest, Kind, Object, Problem, Service, object},

@@ -22,8 +22,8 @@ use crate::{
     registries::{Registries, check_registry},
     steps::registry_logins::parse_host,
 };
-use wharf_cluster::model::DOCKER_HUB;
 use wharf_machines::registry::RegistryMachine;
+use wharf_model::DOCKER_HUB;
 use wharf_proto::v1::{
     NodeImagesRequest, RefillRegistry, node_images_reply::Reply, node_images_request::What,
 };

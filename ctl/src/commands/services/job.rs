@@ -11,7 +11,7 @@ use crate::{
 };
 use futures::StreamExt;
 use std::{pin::pin, time::Duration};
-use wharf_cluster::model::{ExecutionState, Values};
+use wharf_model::{ExecutionState, Values};
 use wharf_proto::v1::{CancelRunsRequest, GetRequest, JobRun, Kind, Service, StartRunRequest, object};
 use wharf_units::text::clean_message_line;
 

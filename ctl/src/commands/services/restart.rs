@@ -15,7 +15,7 @@ use crate::{
 };
 use std::{collections::BTreeSet, time::Duration};
 use tokio::time::timeout;
-use wharf_cluster::model::RUN_STACK;
+use wharf_model::RUN_STACK;
 use wharf_proto::v1::{
     GetRequest, Interaction, Kind, Operation, RestartTasksRequest, Service, StopContainer, interaction::What,
 };

@@ -28,11 +28,9 @@ use wharf_client::{
     release_changes::{fetch_builds, find_moved_digests},
     rollout::{find_last_release, find_open_scope, recall_state},
 };
-use wharf_cluster::{
-    diff::Disclosure,
-    model::{MASK, ReleaseOutcome, RolloutState},
-};
+use wharf_model::{MASK, ReleaseOutcome, RolloutState};
 use wharf_proto::v1::{Operation, PromoteRolloutRequest, Service, TemplateVersion};
+use wharf_replicated::diff::Disclosure;
 use wharf_units::text::clean_output_line;
 
 /// Runs a subcommand of `wharf rollout`.

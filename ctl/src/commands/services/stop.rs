@@ -17,10 +17,7 @@ use std::{
     time::Duration,
 };
 use wharf_client::stops::{Switch, Switched};
-use wharf_cluster::{
-    ids::Millis,
-    model::{Activity, NodeState, RUN_STACK},
-};
+use wharf_model::{Activity, NodeState, RUN_STACK, ids::Millis};
 use wharf_proto::v1::{GetRequest, Kind, Service, Task};
 
 /// Exit code of a program that got SIGKILL.

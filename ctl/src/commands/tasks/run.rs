@@ -14,8 +14,8 @@ use crate::{
     suggestions,
 };
 use std::time::Duration;
-use wharf_cluster::model::{PullPolicy, Terminal as TerminalSpec};
 use wharf_image::ImageName;
+use wharf_model::{PullPolicy, Terminal as TerminalSpec};
 use wharf_proto::v1;
 
 /// Timeout for asking the registry whether it has the image.
@@ -85,7 +85,7 @@ pub(crate) async fn run(client: &Client, mut args: Run) -> Result<()> {
         // This session ends as soon as the task has been created.
         session.run(SessionOptions::default()).await?;
         // The cluster keeps each such task as a service in the stack `run`.
-        return output::print_line(&format!("{}/{name}", wharf_cluster::model::RUN_STACK));
+        return output::print_line(&format!("{}/{name}", wharf_model::RUN_STACK));
     }
     session.run(options).await
 }

@@ -12,7 +12,7 @@ use crate::{
     steps::volumes::{backup_trouble, deletion::is_task},
 };
 use std::time::Duration;
-use wharf_cluster::model::{CopyRole, NodeState};
+use wharf_model::{CopyRole, NodeState};
 use wharf_proto::v1::{
     Kind, UseVolumeRequest, Volume, VolumeCopy, VolumeJobRequest, volume_job_request::What,
 };

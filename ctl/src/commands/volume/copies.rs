@@ -373,7 +373,7 @@ fn find_reason_to_omit(volume: &Volume, stack: &str, purpose: Purpose) -> Option
     if purpose == Purpose::Snapshot && volume.csi.as_ref().is_some_and(|csi| !csi.id.is_empty()) {
         return None;
     }
-    if !wharf_cluster::model::can_copy_volume(&spec.driver, &spec.options) {
+    if !wharf_model::can_copy_volume(&spec.driver, &spec.options) {
         return Some("it has a driver or driver_opts");
     }
     let has_policy = spec.backup.is_some() || volume.default_backups.is_some();

@@ -5,7 +5,7 @@ use crate::{
     client::{Client, into_networks, list_request},
     failure::Result,
 };
-use wharf_cluster::{keywords::Keyword, model::PortMode};
+use wharf_model::{PortMode, keywords::Keyword};
 use wharf_proto::v1::{ContainerSpec, Kind, Network, Port, Service};
 
 /// Returns all networks if any of the services uses one. Otherwise, none are requested.

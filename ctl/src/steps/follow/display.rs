@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 use wharf_client::rollout::{Progress, ServiceStatus, count_reached};
-use wharf_cluster::model::Activity;
+use wharf_model::Activity;
 use wharf_proto::v1::{Service, Task};
 use wharf_units::text::clean_output_line;
 

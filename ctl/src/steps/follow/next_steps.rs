@@ -3,10 +3,7 @@
 use crate::output::{advise, advise_apply, advise_wharf, time::format_age};
 use std::collections::BTreeMap;
 use wharf_client::rollout::count_reached;
-use wharf_cluster::{
-    keywords::Keyword,
-    model::{Availability, NodeState, RestartCondition, RolloutState, TaskState},
-};
+use wharf_model::{Availability, NodeState, RestartCondition, RolloutState, TaskState, keywords::Keyword};
 use wharf_problems::lacks_earlier_version;
 use wharf_proto::{
     display::find_release_of,
@@ -252,7 +249,7 @@ fn suggest_labels(service: &Service, nodes: &[Node]) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use wharf_cluster::model::NO_EARLIER_VERSION;
+    use wharf_model::NO_EARLIER_VERSION;
     use wharf_proto::v1::{Placement, ReleaseService, ServiceSpec, TaskTemplate, TemplateVersion};
 
     fn service(name: &str, running: u32, up_to_date: u32) -> Service {

@@ -4,8 +4,8 @@ use crate::{
     client::Client,
     failure::{Failure, Result},
 };
-use wharf_cluster::model::explicit_registry;
 use wharf_image::{ImageName, Platform};
+use wharf_model::explicit_registry;
 
 /// Parses an image name. A name without a registry refers to Docker Hub.
 pub(crate) fn parse_name(name: &str) -> Result<ImageName> {

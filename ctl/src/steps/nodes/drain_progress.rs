@@ -11,7 +11,7 @@ use crate::{
 use std::{collections::BTreeSet, time::Duration};
 use tokio::time::{Instant, sleep};
 use wharf_client::rollout::is_final;
-use wharf_cluster::model::STOP_OVERHEAD;
+use wharf_model::STOP_OVERHEAD;
 use wharf_proto::v1::{
     DrainProgress, GetDrainRequest, GetRequest, InterruptedService, Kind, Service, StrandedService, Task,
 };

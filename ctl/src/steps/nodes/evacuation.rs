@@ -19,7 +19,7 @@ use std::{
     time::Duration,
 };
 use tokio::time::timeout;
-use wharf_cluster::model::{NodeState, RUN_STACK};
+use wharf_model::{NodeState, RUN_STACK};
 use wharf_proto::v1::{
     GetRequest, Kind, Object, Service, SetAvailabilityRequest, StrandedService, Task, WriteResponse, object,
 };

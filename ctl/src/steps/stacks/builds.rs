@@ -27,9 +27,9 @@ use wharf_build::{
     settings::{CacheMode, CommandSettings},
 };
 use wharf_client::images::{Image, list_images, list_unpinned};
-use wharf_cluster::model::{FileKind, Ulimit};
 use wharf_compose::{Build, BuildContext, BuildNetwork, Project, convert};
 use wharf_image::{ImageName, Platform};
+use wharf_model::{FileKind, Ulimit};
 use wharf_proto::v1::{ReportBuildRequest, StackSpec};
 
 /// Returns the project with only the build sections that an apply runs: all of them, or those with

@@ -21,7 +21,7 @@ use wharf_client::{
     plan::PlannedStack,
     selection::add_dependencies,
 };
-use wharf_cluster::{keywords::Keyword, model::PullPolicy};
+use wharf_model::{PullPolicy, keywords::Keyword};
 use wharf_proto::v1::{PlanStackResponse, PlannedNote, Service, Task};
 
 /// Choices about images that `wharf apply` has no options for.

@@ -15,13 +15,13 @@ use wharf_client::{
     plan::PlannedStack,
     project::{Upload, add_data_digests},
 };
-use wharf_cluster::directories::find_inner_path;
 use wharf_proto::{
     remarks::NoteKind,
     v1::{
         Kind, LocateDirectoryResponse, PlanIntent, PlanStackResponse, PlannedNote, PlannedUpload, StackSpec,
     },
 };
+use wharf_replicated::directories::find_inner_path;
 use wharf_units::{
     format_bytes,
     text::{clean_message_line, escape_value},

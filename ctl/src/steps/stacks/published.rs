@@ -11,10 +11,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     net::IpAddr,
 };
-use wharf_cluster::{
-    keywords::Keyword,
-    model::{NodeState, PortMode, TaskState},
-};
+use wharf_model::{NodeState, PortMode, TaskState, keywords::Keyword};
 use wharf_proto::v1::{GetRequest, Kind, Node, Port, PublishedPort, Service, Task};
 
 /// Maximum number of addresses that are listed for each port.

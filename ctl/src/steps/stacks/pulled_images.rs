@@ -7,7 +7,7 @@
 use crate::{client::Client, contexts::Contexts, failure::Result};
 use std::collections::BTreeMap;
 use wharf_client::images::{Image, list_images};
-use wharf_cluster::model::RUN_IMAGE_LABEL;
+use wharf_model::RUN_IMAGE_LABEL;
 use wharf_proto::v1::{PlanIntent, StackSpec, service_spec::Mode};
 
 /// Images with their digests, by the names of the services within the stack.

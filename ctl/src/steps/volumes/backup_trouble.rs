@@ -4,8 +4,8 @@ use crate::{
     client::{Client, into_volumes, list_request},
     output::advise_wharf,
 };
-use wharf_cluster::backup::describe_pause;
 use wharf_proto::v1::{Kind, Volume};
+use wharf_replicated::backup::describe_pause;
 
 /// Prints a line to standard error if the backups of a volume are paused, or if its repository has failed a
 /// check.

@@ -9,7 +9,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
-use wharf_cluster::model::{NodeState, is_directory_volume};
+use wharf_model::{NodeState, is_directory_volume};
 use wharf_proto::v1::{
     DescribeNode, Interaction, NodeDetails, Object, Volume, interaction::What, object, server_frame::Frame,
 };

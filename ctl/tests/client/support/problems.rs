@@ -3,7 +3,7 @@
 use super::Script;
 use std::{sync::Arc, time::UNIX_EPOCH};
 use tonic::{Request, Response, Status};
-use wharf_cluster::ids::{Timestamp, to_millis};
+use wharf_model::ids::{Timestamp, to_millis};
 use wharf_problems::{find_node_problem, find_service_problem, list_at_once};
 use wharf_proto::v1::{ListProblemsRequest, Problems, Task, object::Object, problem_api_server::ProblemApi};
 

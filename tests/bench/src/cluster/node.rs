@@ -25,11 +25,8 @@ use wharf_agent::{
         task::{Status, choose_release_timeout},
     },
 };
-use wharf_cluster::{
-    ids::TaskId,
-    model::{Exit, Subnet, TaskState},
-};
 use wharf_identity::Dialer;
+use wharf_model::{Exit, Subnet, TaskState, ids::TaskId};
 use wharf_proto::v1::{
     AssignedTask, DiskSpace, Generation, Hello, NetworkNewsFollowed, NodeDescription, NodeUse, RecentUsage,
     VolumesHeld, agent_message::Message as Outgoing, controller_message::Message,
@@ -123,7 +120,7 @@ impl Node {
             volumes: Some(VolumesHeld::default()),
             takes_peer_changes: true,
             takes_packed_lists: true,
-            level: wharf_cluster::level::Level::NEWEST.0.into(),
+            level: wharf_model::level::Level::NEWEST.0.into(),
         };
         let mut client = create_client(channel);
         let reports = self.reports.clone();

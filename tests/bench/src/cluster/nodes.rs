@@ -70,7 +70,7 @@ async fn start_node(
         advertise_address: String::new(),
         names: Vec::new(),
         description: Some(description.clone()),
-        level: wharf_cluster::level::Level::NEWEST.0.into(),
+        level: wharf_model::level::Level::NEWEST.0.into(),
     };
     // Real nodes would not write their identities to the disk of the controllers.
     let directory = tempfile::tempdir_in("/dev/shm").context("cannot create a directory in /dev/shm")?;

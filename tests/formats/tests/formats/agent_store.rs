@@ -5,7 +5,7 @@ use wharf_agent::{
     store::{Store, StoreError},
     tasks::task::Status,
 };
-use wharf_cluster::{ids::TaskId, model::TaskState};
+use wharf_model::{TaskState, ids::TaskId};
 use wharf_proto::v1::{AssignedTask, Generation};
 use wharf_testkit::{ENOSPC, FailurePoint, Fault, LossyFile, SurvivingChanges};
 

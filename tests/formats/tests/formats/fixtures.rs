@@ -17,7 +17,7 @@ pub fn locate(name: &str) -> PathBuf {
 }
 
 pub fn open_backup(level: u8) -> Backup<fs::File> {
-    let backup = format!("../../crates/codec/tests/fixtures/level{level}/backup");
+    let backup = format!("../../crates/cluster/codec/tests/fixtures/level{level}/backup");
     let backup = Path::new(env!("CARGO_MANIFEST_DIR")).join(backup);
     Backup::open(fs::File::open(backup).expect("open the backup")).expect("the file is a valid backup")
 }

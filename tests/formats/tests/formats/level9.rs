@@ -6,13 +6,10 @@ use crate::{
     stored_data::check_log,
 };
 use std::fs;
-use wharf_cluster::{
-    level::Level,
-    model::{DataId, ServiceName},
-    state::SnapshotItem,
-};
 use wharf_codec::backup::Backup;
+use wharf_model::{DataId, ServiceName, level::Level};
 use wharf_proto::v1::{AdoptionPhase, AdoptionRecord};
+use wharf_replicated::state::SnapshotItem;
 
 #[test]
 fn the_state_keeps_its_points_stops_paths_deleted_volumes_and_adoptions() {

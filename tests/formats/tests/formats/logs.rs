@@ -5,8 +5,9 @@
 
 use crate::fixtures::locate;
 use std::{collections::BTreeSet, fs::File, io::Read};
-use wharf_cluster::{level::Level, state::State};
 use wharf_codec::{decode_command, decode_snapshot, encode_command, encode_snapshot};
+use wharf_model::level::Level;
+use wharf_replicated::state::State;
 
 /// Number of characters that a failure shows before and after the first difference.
 const EXCERPT: usize = 300;

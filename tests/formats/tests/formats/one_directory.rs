@@ -20,12 +20,9 @@ use wharf_client::{
     LoadInput,
     project::{Directory, Loader, default_root},
 };
-use wharf_cluster::{
-    command::Command,
-    directories::find_inner_path,
-    model::{Availability, ServiceName, Task},
-    releases::RiskKind,
-};
+use wharf_leader::releases::RiskKind;
+use wharf_model::{Availability, ServiceName, Task};
+use wharf_replicated::{command::Command, directories::find_inner_path};
 
 use cluster::{Cluster, FAILING_JOB, NODES, STACK, WORKING_JOB};
 use model::{Files, Model};

@@ -8,9 +8,10 @@ use std::{
     process::Command,
 };
 use wharf_agent::store::Store;
-use wharf_cluster::{level::Level, model::TaskState, state::State};
 use wharf_codec::{backup::Backup, decode_command, decode_snapshot, encode_command};
 use wharf_controller::raft::{LogItem, LogStore, OfflineLog, StoreError};
+use wharf_model::{TaskState, level::Level};
+use wharf_replicated::state::State;
 use wharf_tests::{Cluster, Options, program_directory};
 
 /// Data that a released version has stored.

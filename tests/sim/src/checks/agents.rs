@@ -4,13 +4,12 @@
 
 use super::{Check, Checked, ExpectedHistory, ensure};
 use std::collections::{BTreeMap, BTreeSet};
-use wharf_cluster::{
-    event::Event,
+use wharf_model::{
+    NodeState, Order, ServiceSpec, Slot,
     ids::{NodeId, ServiceId, TaskId},
-    model::{NodeState, Order, ServiceSpec, Slot},
-    state::State,
 };
 use wharf_proto::v1::Generation;
+use wharf_replicated::{event::Event, state::State};
 
 /// Containers and assignments of the nodes.
 #[derive(Debug, Default)]

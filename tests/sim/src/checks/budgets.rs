@@ -6,11 +6,13 @@
 
 use super::{Check, Checked, Swaps, ensure, rollouts::describe_tasks};
 use std::collections::{BTreeMap, BTreeSet};
-use wharf_cluster::{
+use wharf_model::{
+    DesiredState, Node, NodeState, Order, RolloutState, Service, Slot, StopReason, Task, TaskState,
+    ids::{Millis, ServiceId, TaskId, Timestamp},
+};
+use wharf_replicated::{
     command::Command,
     feasibility::{Candidate, check_placement_rules},
-    ids::{Millis, ServiceId, TaskId, Timestamp},
-    model::{DesiredState, Node, NodeState, Order, RolloutState, Service, Slot, StopReason, Task, TaskState},
     state::State,
 };
 

@@ -3,12 +3,8 @@
 
 use super::{Check, Checked, ensure};
 use std::collections::BTreeMap;
-use wharf_cluster::{
-    event::Event,
-    ids::TaskId,
-    model::{DirectoryKey, Slot},
-    state::State,
-};
+use wharf_model::{DirectoryKey, Slot, ids::TaskId};
+use wharf_replicated::{event::Event, state::State};
 
 /// Directories that containers use through bind mounts.
 #[derive(Debug, Default)]

@@ -7,7 +7,8 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
-use wharf_cluster::{command::Command, ids::NodeId, model::NodeState, state::State};
+use wharf_model::{NodeState, ids::NodeId};
+use wharf_replicated::{command::Command, state::State};
 
 /// Shortest time without messages before a node may be declared down: its timeout of 5 s minus 4 %, because
 /// the clock of the leader may be fast.

@@ -4,14 +4,13 @@
 //! A slot is a position of a service, such as its second replica. The tasks of a slot replace one another.
 
 use std::collections::BTreeMap;
-use wharf_cluster::{
+use wharf_model::{
+    DesiredState, KEPT_EXECUTIONS, Mode, NodeState, RestartCondition, RolloutState, Service, Slot, Task,
+    TaskState, ids::NodeId,
+};
+use wharf_replicated::{
     current_tasks::CurrentTasks,
     feasibility::{Candidate, check_eligibility, check_placement_rules},
-    ids::NodeId,
-    model::{
-        DesiredState, KEPT_EXECUTIONS, Mode, NodeState, RestartCondition, RolloutState, Service, Slot, Task,
-        TaskState,
-    },
     state::State,
 };
 

@@ -7,13 +7,12 @@ use std::{
     collections::{BTreeMap, BTreeSet, hash_map::DefaultHasher},
     hash::{Hash, Hasher},
 };
-use wharf_cluster::{
+use wharf_codec::decode_command;
+use wharf_model::{ids::RequestId, level::Level};
+use wharf_replicated::{
     event::Event,
-    ids::RequestId,
-    level::Level,
     state::{Outcome, State},
 };
-use wharf_codec::decode_command;
 
 /// Interval of indexes at which whole states are compared. At other indexes, only parts of the
 /// states are compared.

@@ -3,7 +3,8 @@
 
 use super::{Check, Checked, ExpectedHistory, ensure};
 use std::collections::BTreeMap;
-use wharf_cluster::{event::Event, ids::NodeId};
+use wharf_model::ids::NodeId;
+use wharf_replicated::event::Event;
 
 /// Number of started joins and registrations by host name.
 #[derive(Debug, Default)]

@@ -2,11 +2,13 @@
 //! commands do not name, so the check counts every task that could have such a claim on a node.
 
 use super::{Check, Checked, ensure};
-use wharf_cluster::{
+use wharf_model::{
+    DesiredState, Node, RestartCondition, Service, Slot, Task, TaskTemplate,
+    ids::{NodeId, TaskId},
+};
+use wharf_replicated::{
     command::{Command, Preemption},
     feasibility::{Candidate, Locations, check_feasibility, compute_allocation},
-    ids::{NodeId, TaskId},
-    model::{DesiredState, Node, RestartCondition, Service, Slot, Task, TaskTemplate},
     state::{NodeLoad, State},
 };
 

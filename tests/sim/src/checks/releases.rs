@@ -9,12 +9,11 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
-use wharf_cluster::{
-    event::Event,
+use wharf_model::{
+    Release, ReleaseOrigin, RestartCondition, ServiceName, ServiceSpec, Slot, TaskState,
     ids::{TaskId, Timestamp},
-    model::{Release, ReleaseOrigin, RestartCondition, ServiceName, ServiceSpec, Slot, TaskState},
-    state::State,
 };
+use wharf_replicated::{event::Event, state::State};
 use wharf_routes::labels::LIMITED_LABEL;
 
 /// Specs of services before a release; `None` for a new service.

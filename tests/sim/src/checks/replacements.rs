@@ -3,11 +3,10 @@
 
 use super::{Check, Checked, ensure};
 use std::collections::BTreeSet;
-use wharf_cluster::{
+use wharf_model::{DesiredState, NodeState, Slot, Task, TaskState, ids::TaskId};
+use wharf_replicated::{
     command::Command,
     feasibility::{Candidate, Locations, check_feasibility, check_placement_rules},
-    ids::TaskId,
-    model::{DesiredState, NodeState, Slot, Task, TaskState},
     state::State,
 };
 

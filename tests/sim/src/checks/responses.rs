@@ -1,10 +1,8 @@
 //! Checks of the responses to clients: reads are linearizable, and acknowledged commands are in the log.
 
 use super::{Check, Checked, ExpectedHistory, ensure};
-use wharf_cluster::{
-    ids::RequestId,
-    state::{Rejection, Reply},
-};
+use wharf_model::ids::RequestId;
+use wharf_replicated::state::{Rejection, Reply};
 
 /// Responses that clients have received.
 #[derive(Debug, Default)]

@@ -2,11 +2,10 @@
 //! the node was declared down.
 
 use super::{Check, Checked, ensure};
-use wharf_cluster::{
+use wharf_model::{DesiredState, TaskState, ids::TaskId};
+use wharf_replicated::{
     event::Event,
     feasibility::{Candidate, check_eligibility},
-    ids::TaskId,
-    model::{DesiredState, TaskState},
     state::State,
 };
 

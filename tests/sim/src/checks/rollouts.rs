@@ -3,11 +3,13 @@
 
 use super::{Check, Checked, Swaps, ensure};
 use std::collections::{BTreeMap, BTreeSet};
-use wharf_cluster::{
+use wharf_model::{
+    DesiredState, Mode, NodeState, RolloutState, Service, ServiceName, Slot, Task, TaskState,
+    ids::{ServiceId, TaskId, Timestamp},
+};
+use wharf_replicated::{
     command::Command,
     event::{Event, NewRollout},
-    ids::{ServiceId, TaskId, Timestamp},
-    model::{DesiredState, Mode, NodeState, RolloutState, Service, ServiceName, Slot, Task, TaskState},
     state::State,
 };
 

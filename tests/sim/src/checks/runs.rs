@@ -4,12 +4,11 @@
 
 use super::{Check, Checked, ensure};
 use std::collections::{BTreeMap, BTreeSet};
-use wharf_cluster::{
-    event::Event,
+use wharf_model::{
+    Execution, ExecutionState, RestartCondition, Service, Slot,
     ids::{ServiceId, TaskId, Timestamp},
-    model::{Execution, ExecutionState, RestartCondition, Service, Slot},
-    state::State,
 };
+use wharf_replicated::{event::Event, state::State};
 
 /// Slot of one run of a job.
 type RunSlot = (ServiceId, Run, Slot);

@@ -3,11 +3,13 @@
 
 use super::{Check, Checked, ensure};
 use std::collections::{BTreeMap, BTreeSet};
-use wharf_cluster::{
+use wharf_model::{
+    DesiredState, Distance, PortMode, Protocol, Reservation, TaskState,
+    ids::{NodeId, TaskId},
+};
+use wharf_replicated::{
     event::Event,
     feasibility::{Candidate, check_eligibility},
-    ids::{NodeId, TaskId},
-    model::{DesiredState, Distance, PortMode, Protocol, Reservation, TaskState},
     state::State,
 };
 

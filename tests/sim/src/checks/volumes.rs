@@ -4,7 +4,8 @@
 use super::{Check, Checked, ensure};
 use crate::{volumes::VolumeCopy, workload::is_moved_volume};
 use std::collections::BTreeMap;
-use wharf_cluster::{event::Event, ids::TaskId, state::State};
+use wharf_model::ids::TaskId;
+use wharf_replicated::{event::Event, state::State};
 
 /// Data of the volumes that move.
 #[derive(Debug, Default)]

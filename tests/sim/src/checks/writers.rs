@@ -4,12 +4,11 @@
 
 use super::{Check, Checked, ensure};
 use std::collections::{BTreeMap, BTreeSet};
-use wharf_cluster::{
-    event::Event,
+use wharf_model::{
+    NodeState, ServiceName, Slot,
     ids::{NodeId, ServiceId, TaskId},
-    model::{NodeState, ServiceName, Slot},
-    state::State,
 };
+use wharf_replicated::{event::Event, state::State};
 
 /// Properties of a task that writes data.
 #[derive(Clone, Debug)]

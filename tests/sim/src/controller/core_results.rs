@@ -6,11 +6,11 @@ use std::{
     mem,
     sync::{Arc, Mutex, PoisonError},
 };
-use wharf_cluster::{command::Command, state::Outcome};
 use wharf_controller::{
     leader::decide::dispatcher::SessionRefusal,
     raft::{Applied, ChangeError, Members, ProposeError, ReadError, TransferError},
 };
+use wharf_replicated::{command::Command, state::Outcome};
 
 /// Part of the leader that proposed a command. Each contains the number of the leadership, because results
 /// are ignored if the controller has lost or restarted its leadership meanwhile.

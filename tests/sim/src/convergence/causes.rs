@@ -3,11 +3,8 @@
 
 use crate::checks::has_given_up;
 use std::collections::BTreeMap;
-use wharf_cluster::{
-    command::Command,
-    model::{Availability, NodeDescription, NodeState, PortMode, Service, TaskTemplate},
-    state::State,
-};
+use wharf_model::{Availability, NodeDescription, NodeState, PortMode, Service, TaskTemplate};
+use wharf_replicated::{command::Command, state::State};
 
 /// Bytes of memory that suffice for all tasks.
 const MEMORY: u64 = 1 << 30;

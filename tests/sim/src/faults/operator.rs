@@ -1,7 +1,8 @@
 //! Changes of the simulated cluster ([`World`]) that an operator makes while other faults are active.
 
 use crate::{workload::Operation, world::World};
-use wharf_cluster::{command::Command, ids::ControllerId, model::NodeState};
+use wharf_model::{NodeState, ids::ControllerId};
+use wharf_replicated::command::Command;
 
 /// Maximum number of machines with controllers in a run, including removed ones.
 const MAX_CONTROLLERS: usize = 8;

@@ -11,13 +11,13 @@ use crate::{
     time::SECOND,
 };
 use std::{collections::BTreeSet, sync::Arc};
-use wharf_cluster::{
-    command::{Command, ImageVolumeReport, TaskReport},
+use wharf_model::{
+    Availability, HealthCheck, HealthTest, Hook, Mode, Mount, MountKind, NodeState, RUN_STACK, Run,
+    ServiceName, ServiceSpec, StackSpec, Task, TaskState, TaskTemplate, VolumeSpec,
     ids::{Millis, NodeId, TaskId},
-    model::{
-        Availability, HealthCheck, HealthTest, Hook, Mode, Mount, MountKind, NodeState, RUN_STACK, Run,
-        ServiceName, ServiceSpec, StackSpec, Task, TaskState, TaskTemplate, VolumeSpec,
-    },
+};
+use wharf_replicated::{
+    command::{Command, ImageVolumeReport, TaskReport},
     state::State,
 };
 

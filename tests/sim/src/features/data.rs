@@ -14,12 +14,12 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
-use wharf_cluster::{
+use wharf_leader::sources::PREVIEW_MARK;
+use wharf_model::{
+    Slot, Task, Volume,
     ids::{NodeId, TaskId, Timestamp},
-    model::{Slot, Task, Volume},
-    sources::PREVIEW_MARK,
-    state::State,
 };
+use wharf_replicated::state::State;
 
 /// Data of one volume. A write has the id of its task.
 #[derive(Debug, Default)]

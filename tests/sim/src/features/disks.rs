@@ -22,7 +22,8 @@ use std::{
     rc::Rc,
     sync::mpsc::{self, Receiver},
 };
-use wharf_cluster::{command::Command, sources::PREVIEW_MARK};
+use wharf_leader::sources::PREVIEW_MARK;
+use wharf_replicated::command::Command;
 
 const PROJECT: &str = "blog";
 /// Milliseconds after which users promote a canary.

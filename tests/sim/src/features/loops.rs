@@ -7,26 +7,30 @@ use super::{
     visitors::Visitors,
 };
 use std::{collections::BTreeMap, sync::Arc};
-use wharf_cluster::{
-    backup::{DueBackup, find_due_backups, find_service_without_task, list_services_to_keep_awake},
-    canary::judge,
-    command::{Command, DeploymentStep, Preparation, SourceChange},
-    handlers::derive_events,
-    ids::{ServiceId, Timestamp},
-    image_updates::{create_update, find_due_image, is_check_due, is_new_image, keep_followed_images},
-    model::{BackupResult, Blob, CanaryVerdict, CopyMode, Deployment, ImageCheckResult, NodeState, Source},
-    routing::Routing,
-    scaling::{Loads, Purpose, Scaler},
-    sleep::is_about_to_run,
-    sources::{adapt_for_preview, judge_trial, plan_cleanups, plan_poll, separate_networks},
-    state::State,
-    update_policy::find_policy,
-};
 use wharf_controller::{
     features::problems::{Examiner, Facts, Measurements},
     replica::Change,
 };
+use wharf_leader::{
+    canary::judge,
+    image_updates::{create_update, find_due_image, is_check_due, is_new_image, keep_followed_images},
+    routing::Routing,
+    scaling::{Loads, Purpose, Scaler},
+    sources::{adapt_for_preview, judge_trial, plan_cleanups, plan_poll, separate_networks},
+};
+use wharf_model::{
+    BackupResult, Blob, CanaryVerdict, CopyMode, Deployment, ImageCheckResult, NodeState, Source,
+    ids::{ServiceId, Timestamp},
+};
 use wharf_problems::{ProblemList, Timing};
+use wharf_replicated::{
+    backup::{DueBackup, find_due_backups, find_service_without_task, list_services_to_keep_awake},
+    command::{Command, DeploymentStep, Preparation, SourceChange},
+    handlers::derive_events,
+    sleep::is_about_to_run,
+    state::State,
+    update_policy::find_policy,
+};
 
 /// Milliseconds for which a backup waits for its services and nodes, before it fails.
 const BACKUP_TIMEOUT: u64 = 20_000;

@@ -1,9 +1,7 @@
 //! What services need of each other. This is calculated without the code under test.
 
-use wharf_cluster::{
-    model::{Distance, Mode, Service, ServiceName},
-    state::State,
-};
+use wharf_model::{Distance, Mode, Service, ServiceName};
+use wharf_replicated::state::State;
 
 /// Returns the services without which a service cannot work: its required dependencies and neighbours, and
 /// its hosts.

@@ -12,15 +12,13 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
-use wharf_cluster::{
+use wharf_leader::sources::PREVIEW_MARK;
+use wharf_model::{
+    Condition, DesiredState, Distance, ExecutionState, Service, ServiceName, StopReason, Task, TaskState,
     ids::{ServiceId, TaskId},
-    model::{
-        Condition, DesiredState, Distance, ExecutionState, Service, ServiceName, StopReason, Task, TaskState,
-    },
-    sources::PREVIEW_MARK,
-    state::State,
 };
 use wharf_proto::v1::Problem;
+use wharf_replicated::state::State;
 
 /// Past of the cluster, as far as checks need it.
 #[derive(Default)]

@@ -8,13 +8,12 @@ use super::{
 };
 use crate::checks::{Check, Checked, Violation};
 use std::{collections::BTreeSet, sync::Arc};
-use wharf_cluster::{
-    command::Command,
+use wharf_leader::preview::{Action, Fate, plan_drain, plan_node_loss, preview};
+use wharf_model::{
+    Availability, CopyMode, RestartCondition, Service, TaskTemplate,
     ids::{ServiceId, TaskId},
-    model::{Availability, CopyMode, RestartCondition, Service, TaskTemplate},
-    preview::{Action, Fate, plan_drain, plan_node_loss, preview},
-    state::Rejection,
 };
+use wharf_replicated::{command::Command, state::Rejection};
 
 /// Seconds in which a prediction has to come true.
 const TIMEOUT: u64 = 150;

@@ -11,12 +11,9 @@ pub use quick::{QuickCluster, STALLING_LABEL};
 
 use crate::{checks::Checked, time::Micros};
 use std::sync::Arc;
-use wharf_cluster::{
-    command::Command,
-    ids::{NodeId, TaskId, Timestamp},
-    state::State,
-};
 use wharf_controller::replica::Change;
+use wharf_model::ids::{NodeId, TaskId, Timestamp};
+use wharf_replicated::{command::Command, state::State};
 
 /// Number of nodes.
 const NODES: usize = 4;

@@ -5,7 +5,7 @@ use super::{
     stacks::{Blueprint, Role},
 };
 use std::collections::{BTreeMap, BTreeSet};
-use wharf_cluster::sources::Listing;
+use wharf_leader::sources::Listing;
 
 /// Branch of the main stack.
 pub(super) const MAIN_BRANCH: &str = "refs/heads/main";

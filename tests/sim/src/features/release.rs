@@ -2,10 +2,8 @@
 //! it does.
 
 use super::stacks::Role;
-use wharf_cluster::{
-    model::{ContainerSpec, Task},
-    state::State,
-};
+use wharf_model::{ContainerSpec, Task};
+use wharf_replicated::state::State;
 
 /// Version of the image that the services of a project share.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -3,7 +3,8 @@
 use super::release::Release;
 use crate::checks::{Check, Violation};
 use std::{collections::BTreeMap, fmt::Write, sync::Arc};
-use wharf_cluster::{model::Service, state::State};
+use wharf_model::Service;
+use wharf_replicated::state::State;
 
 /// Results of a run. It goes on after most violations, so that one fault hides no other.
 #[derive(Clone, Debug, Default)]

@@ -9,7 +9,8 @@ use super::{
     stacks::Blueprint,
 };
 use crate::{checks::Checked, rng::Rng, time::SECOND, trace::TraceMode};
-use wharf_cluster::{model::StackSpec, state::State};
+use wharf_model::StackSpec;
+use wharf_replicated::state::State;
 
 /// Largest number of services in the stack, and of the stacks that are drawn to find a suitable one.
 const MAX_SERVICES: usize = 4;

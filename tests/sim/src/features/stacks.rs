@@ -8,15 +8,12 @@ mod settings;
 use super::{Climate, release::Release};
 use crate::{rng::Rng, workload::declare_volumes};
 use std::{collections::BTreeMap, sync::Arc};
-use wharf_cluster::{
-    ids::Millis,
-    model::{
-        BackupPolicy, Condition, CopyMode, Dependency, FileKind, ImagePolicy, NetworkSpec, Schedule,
-        SourceSpec, StackSpec, VolumeSpec,
-    },
-    state::State,
+use wharf_model::{
+    BackupPolicy, Condition, CopyMode, Dependency, FileKind, ImagePolicy, NetworkSpec, Schedule, SourceSpec,
+    StackSpec, VolumeSpec, ids::Millis,
 };
 use wharf_proto::v1;
+use wharf_replicated::state::State;
 
 /// Pattern of the branches that get a preview.
 const PREVIEW_PATTERN: &str = "feature/*";

@@ -9,16 +9,12 @@ use super::{
 };
 use crate::checks::Check;
 use std::{collections::BTreeSet, sync::Arc};
-use wharf_cluster::{
-    backup::find_backup_policy,
-    ids::Timestamp,
-    model::{
-        DeploymentState, ExecutionState, Mode, NetworkDriver, RestartCondition, Service, Source, Task,
-        TaskState, Volume,
-    },
-    state::State,
+use wharf_model::{
+    DeploymentState, ExecutionState, Mode, NetworkDriver, RestartCondition, Service, Source, Task, TaskState,
+    Volume, ids::Timestamp,
 };
 use wharf_proto::v1::Problem;
+use wharf_replicated::{backup::find_backup_policy, state::State};
 
 /// Something that does not work.
 pub(super) struct Trouble {

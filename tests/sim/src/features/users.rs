@@ -7,17 +7,19 @@ use super::{
     visitors::has_route,
 };
 use std::collections::{BTreeMap, BTreeSet};
-use wharf_cluster::{
-    command::{Command, SourceChange},
-    ids::{Millis, Timestamp},
+use wharf_leader::{
     image_updates::keep_followed_images,
-    model::{
-        Availability, BackupHistory, BackupPolicy, BackupResult, ClusterRepository, DefaultBackups,
-        DeploymentState, Schedule, Service, Source, Switch,
-    },
-    notices::list_unsaved_data,
     preview::{Fate, plan_drain},
     releases::create_undo,
+};
+use wharf_model::{
+    Availability, BackupHistory, BackupPolicy, BackupResult, ClusterRepository, DefaultBackups,
+    DeploymentState, Schedule, Service, Source, Switch,
+    ids::{Millis, Timestamp},
+};
+use wharf_replicated::{
+    command::{Command, SourceChange},
+    notices::list_unsaved_data,
 };
 
 impl Scenario {

@@ -6,15 +6,17 @@ use super::{
 };
 use crate::time::{Micros, SECOND};
 use std::collections::{BTreeMap, BTreeSet};
-use wharf_cluster::{
+use wharf_leader::{
     canary::Measurements,
-    ids::{ServiceId, Timestamp},
-    model::{Service, Task, TaskState},
     routing::Routing,
     scaling::{Loads, TaskLoad, Traffic, list_scaled_services},
-    state::State,
+};
+use wharf_model::{
+    Service, Task, TaskState,
+    ids::{ServiceId, Timestamp},
 };
 use wharf_proto::{history::FAILURE_STREAK, v1::RouteOutcomes};
+use wharf_replicated::state::State;
 use wharf_routes::labels::ROUTE_LABEL;
 
 /// Requests of all routes.

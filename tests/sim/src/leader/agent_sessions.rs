@@ -10,8 +10,8 @@ use crate::{
 };
 use prost::Message as _;
 use std::time::Duration;
-use wharf_cluster::ids::ControllerId;
 use wharf_controller::leader::decide::dispatcher::{EndReason, SessionKey, SessionRefusal};
+use wharf_model::ids::ControllerId;
 use wharf_proto::v1::{
     AgentMessage, ControllerMessage, Redirect, agent_message, controller_message::Message,
 };

@@ -10,8 +10,9 @@ use crate::{
     time::{MILLI, Micros},
     world::World,
 };
-use wharf_cluster::{command::Command, ids::Timestamp, model::NodeState};
 use wharf_controller::replica::{Change, PublishedState};
+use wharf_model::{NodeState, ids::Timestamp};
+use wharf_replicated::command::Command;
 
 impl LeaderState {
     /// Informs the loops about all changes of the published state since the last call.

@@ -5,12 +5,12 @@ use crate::{
     time::{MILLI, Micros},
     world::World,
 };
-use wharf_cluster::{
+use wharf_codec::encode_command;
+use wharf_controller::raft::{Applied, ProposeError, ProposeReply};
+use wharf_replicated::{
     command::{Command, Envelope},
     state::Outcome,
 };
-use wharf_codec::encode_command;
-use wharf_controller::raft::{Applied, ProposeError, ProposeReply};
 
 /// Delay before a command is proposed again after an overload.
 const OVERLOAD_DELAY: Micros = 50 * MILLI;

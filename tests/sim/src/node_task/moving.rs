@@ -5,7 +5,7 @@ use crate::{
     world::{World, trace},
 };
 use wharf_agent::tasks::next_step::ObservedContainer;
-use wharf_cluster::{ids::TaskId, model::TaskState};
+use wharf_model::{TaskState, ids::TaskId};
 
 impl World {
     /// Returns whether the assignment of an agent has this move of a task.

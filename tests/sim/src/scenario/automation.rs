@@ -16,17 +16,16 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
-use wharf_cluster::{
-    command::Command,
-    ids::{Millis, NodeId, TaskId},
-    model::{
-        Availability, BalanceSettings, Mode, Mount, MountKind, Order, RebalanceGoal, RebalanceMove,
-        ScalePolicy, ServiceName, ServiceSpec, StackSpec, StopReason, Task, TaskState,
-    },
+use wharf_leader::{
     rebalance::{MoveProgress, NodeReport, Rebalancer, Selection, follow_moves, plan_rebalance},
     scaling::{Loads, Scaler, TaskLoad},
-    state::State,
 };
+use wharf_model::{
+    Availability, BalanceSettings, Mode, Mount, MountKind, Order, RebalanceGoal, RebalanceMove, ScalePolicy,
+    ServiceName, ServiceSpec, StackSpec, StopReason, Task, TaskState,
+    ids::{Millis, NodeId, TaskId},
+};
+use wharf_replicated::{command::Command, state::State};
 
 const STACK: &str = "shop";
 const STEP: Micros = 500 * MILLI;

@@ -30,17 +30,19 @@ use crate::{
 use ledger::{Account, Writes, format_writes};
 use machine::Machine;
 use std::{collections::BTreeMap, sync::Arc};
-use wharf_cluster::{
+use wharf_controller::leader::decide::{Orchestrator, Scheduler};
+use wharf_leader::standby::Planner;
+use wharf_model::{
+    NodeState, VolumeSpec,
+    ids::{NodeId, Timestamp},
+    level::Level,
+};
+use wharf_replicated::{
     command::{Command, Envelope},
     event::Event,
     handlers::derive_events,
-    ids::{NodeId, Timestamp},
-    level::Level,
-    model::{NodeState, VolumeSpec},
-    standby::Planner,
     state::{Outcome, State},
 };
-use wharf_controller::leader::decide::{Orchestrator, Scheduler};
 
 /// Number of the kinds of stories. The remainder of a seed by this number is the kind of its first story.
 pub const STORY_KINDS: u64 = 19;

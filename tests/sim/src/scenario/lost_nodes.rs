@@ -12,7 +12,7 @@ use crate::{
     time::{MILLI, Micros, SECOND},
     world::World,
 };
-use wharf_cluster::model::NodeState;
+use wharf_model::NodeState;
 
 const NODES: usize = 8;
 

@@ -14,17 +14,16 @@ use crate::{
     time::{MILLI, Micros, SECOND, count_seconds},
 };
 use std::{collections::BTreeMap, sync::Arc};
-use wharf_cluster::{
-    command::Command,
-    ids::{Millis, NodeId},
-    model::{
-        Availability, FailureAction, Mode, Order, Preference, RebalanceMove, RestartCondition, Service,
-        ServiceName, ServiceSpec, StackSpec, Task, TaskState,
-    },
+use wharf_leader::{
     orchestrator::follow_drain,
     rebalance::{MoveProgress, Selection, follow_moves, plan_rebalance},
-    state::State,
 };
+use wharf_model::{
+    Availability, FailureAction, Mode, Order, Preference, RebalanceMove, RestartCondition, Service,
+    ServiceName, ServiceSpec, StackSpec, Task, TaskState,
+    ids::{Millis, NodeId},
+};
+use wharf_replicated::{command::Command, state::State};
 
 const STACK: &str = "shop";
 const REPLICATED_SERVICES: [&str; 3] = ["web", "api", "cache"];

@@ -23,15 +23,15 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
-use wharf_cluster::{
-    command::{Command, PointNews, TaskReport},
+use wharf_leader::releases::points::{ChoreKind, Work, find_work, list_chores, plan_return, report};
+use wharf_model::{
+    Condition, Dependency, HealthCheck, HealthTest, Mode, Mount, MountKind, NodeDescription, NodeState,
+    PointStep, Port, RestartCondition, RestorePoint, Service, ServiceName, ServiceSpec, StackSpec, Submounts,
+    Switch, Task, TaskState,
     ids::{Millis, NodeId, Timestamp, VolumeId},
-    model::{
-        Condition, Dependency, HealthCheck, HealthTest, Mode, Mount, MountKind, NodeDescription, NodeState,
-        PointStep, Port, RestartCondition, RestorePoint, Service, ServiceName, ServiceSpec, StackSpec,
-        Submounts, Switch, Task, TaskState,
-    },
-    releases::points::{ChoreKind, Work, find_work, list_chores, plan_return, report},
+};
+use wharf_replicated::{
+    command::{Command, PointNews, TaskReport},
     state::State,
 };
 

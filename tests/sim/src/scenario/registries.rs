@@ -10,10 +10,8 @@ use crate::{
     rng::Rng,
 };
 use std::{collections::BTreeSet, time::Duration};
-use wharf_cluster::{
-    model::{RegistryReplica, RegistryRoles, ReplicaReport, count_writes_before},
-    registry_roles::{Decision, RegistryFacts, ReplicaReports},
-};
+use wharf_leader::registry_roles::{Decision, RegistryFacts, ReplicaReports};
+use wharf_model::{RegistryReplica, RegistryRoles, ReplicaReport, count_writes_before};
 use wharf_standby::registry::Primary;
 
 /// Addresses of the machines. The first one is the name of the registry.

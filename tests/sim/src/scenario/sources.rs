@@ -15,12 +15,14 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
-use wharf_cluster::{
-    command::{Command, DeploymentStep, Preparation, SourceChange},
+use wharf_leader::sources::{Listing, judge_trial, plan_poll};
+use wharf_model::{
+    Commit, Deployment, DeploymentState, Mode, ServiceName, ServiceSpec, Source, StackSpec,
     ids::{Millis, Timestamp},
     level::Level,
-    model::{Commit, Deployment, DeploymentState, Mode, ServiceName, ServiceSpec, Source, StackSpec},
-    sources::{Listing, judge_trial, plan_poll},
+};
+use wharf_replicated::{
+    command::{Command, DeploymentStep, Preparation, SourceChange},
     state::State,
 };
 

@@ -13,16 +13,16 @@ use crate::{
     rng::Rng,
 };
 use std::time::Duration;
-use wharf_cluster::{
-    command::{Command, Envelope},
-    event::Event,
+use wharf_leader::standby::Planner;
+use wharf_model::{
+    Failover, NodeDescription, NodeState, StandbyOrder, StandbyPhase, StandbyPolicy, VolumeSpec,
+    fencing::{Report, grants_lease},
     ids::{Millis, NodeId, Timestamp},
     level::Level,
-    model::{
-        Failover, NodeDescription, NodeState, StandbyOrder, StandbyPhase, StandbyPolicy, VolumeSpec,
-        fencing::{Report, grants_lease},
-    },
-    standby::Planner,
+};
+use wharf_replicated::{
+    command::{Command, Envelope},
+    event::Event,
     state::State,
 };
 use wharf_standby::{Arbitration, Member, Observations};

@@ -1,7 +1,7 @@
 //! Functions that the tests of several scenarios use.
 
 use crate::{net::Machine, world::World};
-use wharf_cluster::state::State;
+use wharf_replicated::state::State;
 
 /// Returns the state of the leader.
 pub(super) fn leader_state(world: &World) -> State {

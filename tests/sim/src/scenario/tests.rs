@@ -11,11 +11,8 @@ use crate::{
     workload::Operation,
     world::World,
 };
-use wharf_cluster::{
-    command::Command,
-    ids::TaskId,
-    model::{NodeState, TaskState},
-};
+use wharf_model::{NodeState, TaskState, ids::TaskId};
+use wharf_replicated::command::Command;
 
 const HOUR_MILLIS: i64 = 3_600_000;
 /// Largest difference between the cluster's time and a correct clock. The state contains the time of the last

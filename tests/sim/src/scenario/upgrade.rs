@@ -18,14 +18,12 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     net::IpAddr,
 };
-use wharf_cluster::{
+use wharf_model::{
+    AddressRange, AllowedSources, FailureAction, Mode, Node, Port, PortMode, Service, ServiceSpec,
+    SourceRule, StackSpec, ids::NodeId, level::Level,
+};
+use wharf_replicated::{
     command::Command,
-    ids::NodeId,
-    level::Level,
-    model::{
-        AddressRange, AllowedSources, FailureAction, Mode, Node, Port, PortMode, Service, ServiceSpec,
-        SourceRule, StackSpec,
-    },
     peer_paths::{Protection, choose_protection},
     state::State,
 };

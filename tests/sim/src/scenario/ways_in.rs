@@ -4,11 +4,13 @@
 use super::{run_for, start_cluster, support::leader_state};
 use crate::{controller::Proposer, world::World};
 use std::{collections::BTreeMap, sync::Arc};
-use wharf_cluster::{
-    command::{Command, DeploymentStep, Preparation, SourceChange},
+use wharf_leader::sources::{Listing, judge_trial, plan_poll};
+use wharf_model::{
+    FailureAction, Mode, ReleaseOutcome, ServiceName, ServiceSpec, Source, StackSpec, TaskState,
     ids::{Millis, Timestamp},
-    model::{FailureAction, Mode, ReleaseOutcome, ServiceName, ServiceSpec, Source, StackSpec, TaskState},
-    sources::{Listing, judge_trial, plan_poll},
+};
+use wharf_replicated::{
+    command::{Command, DeploymentStep, Preparation, SourceChange},
     state::State,
 };
 

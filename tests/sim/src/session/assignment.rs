@@ -10,7 +10,7 @@ use crate::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 use wharf_agent::tasks::{next_step::Observed, task::TaskAssignment};
-use wharf_cluster::ids::TaskId;
+use wharf_model::ids::TaskId;
 use wharf_proto::v1::{AssignedTask, Generation};
 
 /// Change of the assignment that is being stored.

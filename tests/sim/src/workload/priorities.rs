@@ -1,7 +1,7 @@
 //! Settings of services that compete for nodes: priorities, affinities and large reservations.
 
 use crate::rng::Rng;
-use wharf_cluster::model::{Affinity, Distance, ServiceSpec};
+use wharf_model::{Affinity, Distance, ServiceSpec};
 
 /// Services that affinities name, in the own stack and in one of the two.
 const NEIGHBOURS: [&str; 5] = ["web", "api", "agent", "shop/web", "blog/api"];

@@ -1,5 +1,5 @@
 //! Checks that each check of the simulation finds a planted bug, and that each planted bug is found.
-//! `wharf_cluster::planted_bugs` describes the bugs. They exist only with a feature: `cargo test -p wharf-sim
+//! `wharf_model::planted_bugs` describes the bugs. They exist only with a feature: `cargo test -p wharf-sim
 //! --features planted-bugs --test planted`
 #![cfg(feature = "planted-bugs")]
 
@@ -9,8 +9,8 @@ use scripts::{
     CRASHING_UPDATE, DATABASE, GLOBAL_SERVICE, MONITORED_UPDATE, NEEDS, PREEMPTION, SCHEDULED_JOB,
     STARTS_DURING_MOVES,
 };
-use wharf_cluster::{
-    model::{FailureAction, StackSpec},
+use wharf_model::{
+    FailureAction, StackSpec,
     planted_bugs::{Bug, activate},
 };
 use wharf_sim::{

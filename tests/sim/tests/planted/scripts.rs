@@ -1,14 +1,10 @@
 //! Commands of a user that lead to situations which random commands rarely reach.
 
-use wharf_cluster::{
-    command::Command,
-    ids::Millis,
-    model::{
-        Affinity, Condition, Dependency, Distance, FailureAction, Mode, Mount, MountKind, RestartCondition,
-        ScalePolicy, Schedule, ServiceName, ServiceSpec, StackSpec, Submounts,
-    },
-    state::State,
+use wharf_model::{
+    Affinity, Condition, Dependency, Distance, FailureAction, Mode, Mount, MountKind, RestartCondition,
+    ScalePolicy, Schedule, ServiceName, ServiceSpec, StackSpec, Submounts, ids::Millis,
 };
+use wharf_replicated::{command::Command, state::State};
 use wharf_sim::run::Script;
 
 /// The simulation follows the data of volumes with this ending.

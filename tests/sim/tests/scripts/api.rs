@@ -19,9 +19,9 @@ pub mod control {
     mod plan {
         use crate::access::Call;
         use tonic::Status;
-        use wharf_cluster::{command::Command, state::State};
         use wharf_controller::features::plans::{self, Change};
         use wharf_proto::v1::{PlanStackResponse, PlannedOmission};
+        use wharf_replicated::{command::Command, state::State};
 
         pub async fn check_losses(
             call: &Call,

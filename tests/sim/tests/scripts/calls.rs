@@ -11,8 +11,9 @@ use tonic::{Request, Response, Status, body::Body, codegen::http, server::Grpc};
 use tonic_prost::ProstCodec;
 use tower::service_fn;
 use wharf_client::{Client, Transport};
-use wharf_cluster::{model::Service, state::State};
+use wharf_model::Service;
 use wharf_proto::v1::{self, Kind, object::Object};
+use wharf_replicated::state::State;
 
 /// Returns a client whose calls arrive at the handlers.
 pub fn connect(call: Call) -> Client {

@@ -7,19 +7,21 @@ use crate::{
 use anyhow::{Context, Result, anyhow};
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, mem, sync::Arc, time::Duration};
-use wharf_cluster::{
-    command::Command,
-    handlers::derive_events,
-    ids::{NodeId, Timestamp},
-    model::{NodeDescription, NodeState, Platform, ReleaseOutcome},
-    routing::Routing,
-    state::{Rejection, State},
-};
 use wharf_controller::{
     features::problems::{Examiner, Facts, Measurements},
     replica::View,
 };
+use wharf_leader::routing::Routing;
+use wharf_model::{
+    NodeDescription, NodeState, Platform, ReleaseOutcome,
+    ids::{NodeId, Timestamp},
+};
 use wharf_problems::{ProblemList, Timing};
+use wharf_replicated::{
+    command::Command,
+    handlers::derive_events,
+    state::{Rejection, State},
+};
 use wharf_sim::{
     features::platform::{Platform as _, QuickCluster},
     time::{MILLI, SECOND},

@@ -23,9 +23,9 @@ pub mod features {
     pub mod projects {
         use crate::{access::Call, core::propose::WriteError};
         use tonic::Status;
-        use wharf_cluster::command::Command;
         use wharf_controller::features::projects::Contents;
         use wharf_proto::v1;
+        use wharf_replicated::command::Command;
 
         pub async fn store(call: &Call, command: Command) -> Result<(), Status> {
             call.check(&call.published.state(), &command)?;
@@ -77,17 +77,17 @@ pub mod access {
     };
     use std::{ops::Deref, sync::Arc};
     use tonic::Status;
-    use wharf_cluster::{
+    use wharf_controller::{access::Requester, replica::View};
+    use wharf_model::{AuditEntry, ids::RequestId};
+    use wharf_replicated::{
         access::{Refusal, Rights},
         command::Command,
-        ids::RequestId,
-        model::AuditEntry,
         state::{Reply, State},
     };
-    use wharf_controller::{access::Requester, replica::View};
 
     pub mod audit {
-        use wharf_cluster::{command::Command, model::AuditEntry, state::State};
+        use wharf_model::AuditEntry;
+        use wharf_replicated::{command::Command, state::State};
 
         pub fn describe(_action: &str, _object: impl Into<String>) -> AuditEntry {
             AuditEntry::default()

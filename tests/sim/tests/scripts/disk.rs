@@ -7,12 +7,12 @@ use std::{
     fmt, mem,
     path::{Path, PathBuf},
 };
-use wharf_cluster::{
+use wharf_model::{
+    ImageVolumeScope, MountKind, Slot, Task,
     expand::{TaskContext, expand_container},
     ids::{ServiceId, TaskId},
-    model::{ImageVolumeScope, MountKind, Slot, Task},
-    state::State,
 };
+use wharf_replicated::state::State;
 
 /// Place on a node that holds data.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

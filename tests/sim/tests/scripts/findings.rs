@@ -2,12 +2,11 @@
 
 use crate::disk::{Disk, Location, MountPoint, Storage};
 use std::collections::{BTreeMap, BTreeSet};
-use wharf_cluster::{
-    command::FoundDirectory,
+use wharf_model::{
+    DataFinding, DataId, DirectoryKey, Slot, Task,
     ids::{NodeId, Timestamp},
-    model::{DataFinding, DataId, DirectoryKey, Slot, Task},
-    state::State,
 };
+use wharf_replicated::{command::FoundDirectory, state::State};
 
 /// What an agent remembers about the host paths of its node.
 #[derive(Default)]

@@ -2,14 +2,12 @@
 
 use crate::cluster::Cluster;
 use anyhow::Result;
-use wharf_cluster::{
-    command::Command,
+use wharf_leader::{
     data_effects::{apply_command, list_data_effects, list_images_to_read},
-    ids::ServiceId,
     image_updates::{create_update, find_data_obstacle, find_due_image, is_new_image, list_names_to_check},
-    model::{ImageCheckResult, ImageFindings},
-    update_policy::find_policy,
 };
+use wharf_model::{ImageCheckResult, ImageFindings, ids::ServiceId};
+use wharf_replicated::{command::Command, update_policy::find_policy};
 
 /// Checks each service that follows its tag, and updates it if a new image is due. Returns the output.
 pub fn update_all(cluster: &Cluster) -> Result<String> {

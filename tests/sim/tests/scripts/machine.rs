@@ -12,10 +12,12 @@ use std::{
     path::Path,
     sync::Arc,
 };
-use wharf_cluster::{
-    command::{Command, DirectoryReport, ImageVolumeReport, TaskReport},
+use wharf_model::{
+    DataFinding, DesiredState, Exit, ImageVolumeScope, NodeState, Task, TaskState,
     ids::{NodeId, TaskId, Timestamp},
-    model::{DataFinding, DesiredState, Exit, ImageVolumeScope, NodeState, Task, TaskState},
+};
+use wharf_replicated::{
+    command::{Command, DirectoryReport, ImageVolumeReport, TaskReport},
     state::State,
 };
 
@@ -79,10 +81,7 @@ impl Container {
             message: message.into(),
             exit: self.exit_code.map(|code| Exit { code, oom_killed: false, signal: None }),
             node_trouble,
-            hindrances: wharf_cluster::model::Hindrances {
-                ended_with_machine: node_trouble,
-                ..Default::default()
-            },
+            hindrances: wharf_model::Hindrances { ended_with_machine: node_trouble, ..Default::default() },
             never_started: self.state.is_final() && self.started.is_none(),
             image_volumes: Some(Arc::new(self.reported_volumes.clone())),
             data: self.reported_data.clone(),

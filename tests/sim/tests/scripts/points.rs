@@ -5,10 +5,10 @@ use crate::{
     disk::{Location, Storage},
 };
 use anyhow::{Context, Result};
-use wharf_cluster::{
+use wharf_leader::releases::points::{Work, find_work, report};
+use wharf_model::{DataId, PointStep, RestorePoint, Stack};
+use wharf_replicated::{
     command::{Command, PointNews},
-    model::{DataId, PointStep, RestorePoint, Stack},
-    releases::points::{Work, find_work, report},
     state::State,
 };
 

@@ -23,9 +23,10 @@ use std::{
 };
 use tempfile::TempDir;
 use wharf_client::{Client, ErrorKind, plan::PlannedStack, request_id};
-use wharf_cluster::{command::Command, model::Switch};
 use wharf_identity::VaultKey;
+use wharf_model::Switch;
 use wharf_proto::v1;
+use wharf_replicated::command::Command;
 
 /// Directory in which a script begins. It gives the stack its name.
 const FIRST_DIRECTORY: &str = "shop";

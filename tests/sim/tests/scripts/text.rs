@@ -3,12 +3,12 @@
 use crate::{cluster::Cluster, controller::release_view::convert_releases, script::List};
 use std::collections::BTreeMap;
 use wharf_client::rollout::describe_reason;
-use wharf_cluster::state::State;
 use wharf_problems::split_consequences;
 use wharf_proto::{
     display::{describe_kept, describe_origin, describe_outcome},
     v1::{DrainedTask, Problem, Release, drained_task::Fate},
 };
+use wharf_replicated::state::State;
 
 pub fn format_fate(task: &DrainedTask) -> String {
     let fate = match &task.fate {

@@ -3,7 +3,8 @@
 
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
-use wharf_cluster::{model::StackSpec, state::State};
+use wharf_model::StackSpec;
+use wharf_replicated::state::State;
 use wharf_sim::{
     features::{Climate, stacks::Blueprint},
     rng::Rng,

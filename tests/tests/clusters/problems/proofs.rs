@@ -27,7 +27,7 @@ pub(super) enum Proof {
 pub(super) fn find_proof(kind: Kind) -> Proof {
     use Proof::{EndsHere, EndsIn, ExplainedHere, ExplainedIn, NeedsOldData, NeedsSystemd};
     let lost_store = "tests/tests/clusters/standbys/lost_store.rs";
-    let standbys = "crates/problems/tests/troubles/standbys.rs";
+    let standbys = "crates/operation/problems/tests/troubles/standbys.rs";
     match kind {
         Kind::ControllerUnreachable
         | Kind::NodeLost
@@ -66,7 +66,7 @@ pub(super) fn find_proof(kind: Kind) -> Proof {
         Kind::NodeRemoved | Kind::NodeCopied => EndsIn("tests/tests/clusters/removed_nodes.rs"),
         Kind::TrafficUnencrypted => EndsIn("tests/tests/clusters/encrypted_traffic.rs"),
         Kind::SecretOutdated => EndsIn("tests/tests/clusters/stores.rs"),
-        Kind::DatabaseOpen => EndsIn("crates/problems/tests/troubles/open_databases.rs"),
+        Kind::DatabaseOpen => EndsIn("crates/operation/problems/tests/troubles/open_databases.rs"),
         Kind::OutOfMemory => EndsIn("tests/tests/clusters/node_faults.rs"),
         Kind::RegistryDiverged => EndsIn("tests/tests/clusters/lost_registry.rs"),
         Kind::SlowStart
@@ -87,7 +87,9 @@ pub(super) fn find_proof(kind: Kind) -> Proof {
         Kind::StandbyBehind => ExplainedIn { remedy: lost_store, end: lost_store },
         Kind::StandbyLimited => ExplainedIn { remedy: lost_store, end: standbys },
         Kind::FailedOver => ExplainedIn { remedy: "tests/tests/clusters/standbys.rs", end: standbys },
-        Kind::QuorumLost | Kind::NodeClockWrong => NeedsSystemd("crates/problems/tests/troubles/machines.rs"),
+        Kind::QuorumLost | Kind::NodeClockWrong => {
+            NeedsSystemd("crates/operation/problems/tests/troubles/machines.rs")
+        }
     }
 }
 

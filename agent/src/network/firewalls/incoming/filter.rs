@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use wharf_cluster::model::{ClosedPorts, PortRange, Protocol};
+use wharf_model::{ClosedPorts, PortRange, Protocol};
 
 /// Largest number of nested jumps, as in the kernel.
 const MAX_DEPTH: usize = 16;

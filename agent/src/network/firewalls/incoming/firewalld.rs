@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
-use wharf_cluster::model::PortRange;
+use wharf_model::PortRange;
 
 use super::filter::{Addresses, Chains, Condition, Filter, Target, Test};
 use crate::network::firewalls::ruleset::{list_items, parse_property};

@@ -1,6 +1,6 @@
 //! Reads the chain `INPUT` of iptables, in which ufw has its rules. This module does no I/O.
 
-use wharf_cluster::model::PortRange;
+use wharf_model::PortRange;
 
 use super::filter::{Addresses, Chains, Condition, Filter, Target, Test};
 use crate::network::firewalls::jumps::{CHAIN_PREFIX, Listing, split_words};

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
-use wharf_cluster::model::{ClosedPorts, PortRange, Protocol};
+use wharf_model::{ClosedPorts, PortRange, Protocol};
 
 use super::filter::{Action, Filter, Verdict};
 use crate::network::ports::NodePort;

@@ -5,7 +5,7 @@
 
 use std::fmt::Display;
 
-use wharf_cluster::model::Protocol;
+use wharf_model::Protocol;
 
 use super::filter::{Action, Addresses, Condition, Filter, Test};
 use super::policy::{Audience, Policy, PublishedPorts};

@@ -10,8 +10,7 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
-use wharf_cluster::ids::TaskId;
-use wharf_cluster::model::INGRESS_NETWORK;
+use wharf_model::{INGRESS_NETWORK, ids::TaskId};
 
 use super::State;
 use crate::network::{Attachment, NetworkError, RequestedNetwork};

@@ -5,7 +5,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use tokio_util::sync::CancellationToken;
-use wharf_cluster::model::DataId;
+use wharf_model::DataId;
 
 use super::super::manifest::{Content, Manifest};
 use super::super::roles::Role;

@@ -14,11 +14,10 @@ use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
-use wharf_cluster::ids::TaskId;
-use wharf_cluster::model::DesiredState;
 use wharf_files::{Durability, if_exists, sync_parent, write_atomically};
 use wharf_image::rootfs::mounts::UserNamespace;
 use wharf_image::{ImageRecord, load_changed_files};
+use wharf_model::{DesiredState, ids::TaskId};
 
 use super::{ChangedPaths, Mark, create_mark, map_ids};
 use crate::tasks::task::TaskAssignment;

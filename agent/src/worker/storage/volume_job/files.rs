@@ -25,10 +25,10 @@ use prost::Message;
 use rustix::fs::{AtFlags, CWD, StatxFlags, ioctl_ficlone, statx};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
-use wharf_cluster::backup::STATE_FILE;
-use wharf_cluster::model::DataId;
+use wharf_model::DataId;
 use wharf_proto::v1::stream_data::Data;
 use wharf_proto::v1::{AcceptMove, FileUpdate, FileUpdates, StreamData, VolumeReply};
+use wharf_replicated::backup::STATE_FILE;
 
 use super::super::named_volumes::{IncomingVolume, is_mounted};
 use super::super::volume_transfer::stream_data;

@@ -16,7 +16,7 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Context, Result, ensure};
 use tempfile::TempDir;
 use tokio_util::sync::CancellationToken;
-use wharf_cluster::model::DataId;
+use wharf_model::DataId;
 use wharf_proto::project::CONTENT_NAME;
 use wharf_proto::v1::point_step::Step as Point;
 use wharf_proto::v1::volume_step::Step;

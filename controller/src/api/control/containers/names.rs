@@ -1,6 +1,6 @@
 //! Names for containers that users have not named.
 
-use wharf_cluster::ids::RequestId;
+use wharf_model::ids::RequestId;
 
 const ADJECTIVES: &[&str] = &[
     "agile", "amber", "ancient", "bold", "brave", "bright", "brisk", "calm", "clever", "coastal", "crisp",

@@ -9,8 +9,9 @@ use tokio::time::Instant;
 use tonic::{Code, Request, Status, metadata::MetadataMap};
 
 use crate::{access::gate::Caller, core::Core};
-use wharf_cluster::{command::Command, ids::ServiceId, model::ServiceName};
+use wharf_model::{ServiceName, ids::ServiceId};
 use wharf_proto::v1::{RemoveServiceRequest, control_api_client::ControlApiClient};
+use wharf_replicated::command::Command;
 
 /// Longest time for which the removal is tried, while no leader is known.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(60);

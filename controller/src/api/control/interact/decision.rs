@@ -11,15 +11,15 @@ use super::{
     volume,
 };
 use crate::access::{Call, refuse};
-use wharf_cluster::{
+use wharf_model::{KernelSettings, Resources};
+use wharf_proto::v1::{Interaction, ServerFrame, interaction::What, server_frame::Frame};
+use wharf_replicated::{
     access::{
         Action, Privilege, Rights, Subject, check_entry, check_new_limits, check_privilege,
         find_service_owner,
     },
-    model::{KernelSettings, Resources},
     state::State,
 };
-use wharf_proto::v1::{Interaction, ServerFrame, interaction::What, server_frame::Frame};
 
 /// Refuses a task or service that the client may not read. This runs before the search for the target, whose
 /// errors would reveal the task's state.

@@ -13,19 +13,19 @@ use std::collections::BTreeSet;
 use tonic::Status;
 
 use crate::access::refuse;
-use wharf_cluster::{
+use wharf_model::image_registry;
+use wharf_proto::interact::find_remote_image;
+use wharf_proto::v1::{
+    Build, BuildOutput, ImageAction, ImageLimits, Interaction, TaskInteraction, image_action,
+    interaction::What, open_stream,
+};
+use wharf_replicated::{
     access::{
         Action, ImageRead, ImageWrite, Privilege, Refusal, Rights, check_image_read, check_image_write,
         check_registry_call, find_image_store, is_permitted_for, list_local_registries, may_refresh_image,
         tabulate_image_reads,
     },
-    model::image_registry,
     state::State,
-};
-use wharf_proto::interact::find_remote_image;
-use wharf_proto::v1::{
-    Build, BuildOutput, ImageAction, ImageLimits, Interaction, TaskInteraction, image_action,
-    interaction::What, open_stream,
 };
 
 /// Checks a build, a commit, or an action on images.
@@ -203,11 +203,12 @@ mod tests {
     use super::*;
     use crate::base::test_commands::execute;
     use image_action::What as Image;
-    use wharf_cluster::{command::Command, level::Level};
+    use wharf_model::level::Level;
     use wharf_proto::v1::{
         BuildImage, BuildPushes, Commit, ImportImage, LoadImages, PruneBuilds, PullImage, PushImage,
         RemoveImages, TagImage,
     };
+    use wharf_replicated::command::Command;
 
     const STORE: &str = "own:5000";
 

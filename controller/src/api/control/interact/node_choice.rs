@@ -6,13 +6,10 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use tonic::Status;
 
 use super::target::InteractionTarget;
-use wharf_cluster::{
-    model::{Node, NodeState, strip_digest},
-    state::State,
-    trust::choose_trusted_nodes,
-};
+use wharf_model::{Node, NodeState, strip_digest};
 use wharf_proto::missing_error;
 use wharf_proto::v1::{Interaction, image_action, interaction::What};
+use wharf_replicated::{state::State, trust::choose_trusted_nodes};
 
 /// Returns the node that the interaction names. If it names none, selects a trusted node with one of the
 /// platforms that the built image is for, or else any trusted node, which may have an emulator.
@@ -116,13 +113,15 @@ fn calculate_weight(node: &Node, repository: &str) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use wharf_cluster::{
-        command::{Command, Envelope},
+    use wharf_model::{
+        NodeDescription, Platform,
         ids::{NodeId, Timestamp},
-        model::{NodeDescription, Platform},
-        state::Reply,
     };
     use wharf_proto::v1::Build;
+    use wharf_replicated::{
+        command::{Command, Envelope},
+        state::Reply,
+    };
 
     /// Returns the node that builds this image.
     fn choose_build_node(state: &State, name: &str, platform: &str) -> InteractionTarget {
@@ -170,7 +169,7 @@ mod tests {
         let interaction = Interaction { target, what: Some(What::Build(build)) };
         let node = choose_node(&state, &interaction).unwrap().node;
         let set = [("wharf.trusted".to_owned(), "false".to_owned())].into();
-        let raise = Command::RaiseLevel { to: wharf_cluster::level::Level::NEWEST };
+        let raise = Command::RaiseLevel { to: wharf_model::level::Level::NEWEST };
         for command in [raise, Command::SetNodeLabels { node, set, remove: Vec::new() }] {
             state.execute(&Envelope { at: Timestamp(2), request: None, command, audit: None }).0.unwrap();
         }

@@ -11,14 +11,9 @@ use crate::{
     access::{Call, refuse},
     core::propose::WriteError,
 };
-use wharf_cluster::{
-    access::SocketUpdate,
-    expand::has_placeholder,
-    ids::RequestId,
-    model::{ServiceName, ServiceSpec, TaskTemplate},
-    state::State,
-};
+use wharf_model::{ServiceName, ServiceSpec, TaskTemplate, expand::has_placeholder, ids::RequestId};
 use wharf_proto::{missing_error, v1};
+use wharf_replicated::{access::SocketUpdate, state::State};
 
 /// Returns the template for a one-off of the service `origin`. `requested` has the client's additions.
 pub(super) fn create_template(

@@ -20,18 +20,17 @@ use crate::{
     core::{Core, propose::parse_request_id},
     leader::{agent_errors, dispatcher::Dispatcher, offload},
 };
-use wharf_cluster::{
-    access::check_entry,
-    command::Command,
+use wharf_leader::scheduler::choose_container_node;
+use wharf_model as model;
+use wharf_model::{
+    Mode, RUN_STACK, RestartCondition, RestartPolicy, ServiceName, ServiceSpec, TaskTemplate,
     ids::{NodeId, ServiceId},
-    model::{self, Mode, RUN_STACK, RestartCondition, RestartPolicy, ServiceName, ServiceSpec, TaskTemplate},
-    scheduler::choose_container_node,
-    state::State,
 };
 use wharf_proto::v1::{
     Attach, Begun, ClientFrame, Ended, Interaction, Run, ServerFrame, TaskInteraction, interaction,
     open_stream::What, server_frame::Frame,
 };
+use wharf_replicated::{access::check_entry, command::Command, state::State};
 
 /// Longest time for which the client of an abandoned run waits for its removal, before it gets the error.
 const REMOVAL_WAIT: Duration = Duration::from_secs(2);

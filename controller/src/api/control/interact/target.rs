@@ -13,13 +13,13 @@ use super::super::{
     task_start,
 };
 use crate::core::Core;
-use wharf_cluster::{
+use wharf_model::{
+    Activity, Task, TaskState,
     ids::{NodeId, ServiceId, TaskId},
-    model::{Activity, Task, TaskState},
-    state::State,
 };
 use wharf_proto::missing_error;
 use wharf_proto::v1::interaction::What;
+use wharf_replicated::state::State;
 use wharf_units::CommandLine;
 
 /// Task or node with which a client interacts.
@@ -111,7 +111,7 @@ fn explain_unplaced(state: &State, target_name: &str) -> Option<String> {
     if state.tasks_of(service_id).any(|task| task.node.is_some() && task_start::is_starting(task)) {
         return None;
     }
-    wharf_cluster::sleep::explain_missing_node(state, service)
+    wharf_replicated::sleep::explain_missing_node(state, service)
 }
 
 /// Returns why the target is not going to start by itself: it finds no node, or its data is missing.
@@ -215,12 +215,10 @@ mod tests {
     use super::*;
     use crate::api::control::service_or_task::tests::create_slot_with_failed_task;
     use crate::base::test_commands::execute;
-    use wharf_cluster::{
-        command::Command,
-        level::Level,
-        model::{DesiredState, Lifecycle, Mode, NodeDescription, NodeState, Run, ServiceSpec},
-        state::Reply,
+    use wharf_model::{
+        DesiredState, Lifecycle, Mode, NodeDescription, NodeState, Run, ServiceSpec, level::Level,
     };
+    use wharf_replicated::{command::Command, state::Reply};
 
     #[test]
     fn clients_interact_with_the_running_task_of_a_slot() {

@@ -10,18 +10,17 @@ use crate::{
     features::volume_jobs::{JobVolume, check_snapshot, locate_backup},
     leader::dispatcher::Sessions,
 };
-use wharf_cluster::{
-    access::{Rights, Subject},
-    backup::{VolumePoint, check_path_permit, list_nodes_with_restic, list_volume_points},
-    ids::NodeId,
-    model::{NodeState, StandbyPhase, Volume},
-    releases::points::find_point_with_data,
-    state::State,
-    trust::choose_trusted_nodes,
-};
+use wharf_leader::releases::points::find_point_with_data;
+use wharf_model::{NodeState, StandbyPhase, Volume, ids::NodeId};
 use wharf_proto::{
     missing_error,
     v1::{CopiedVolume, CopyVolume, copy_saved::Origin, copy_volume::Direction},
+};
+use wharf_replicated::{
+    access::{Rights, Subject},
+    backup::{VolumePoint, check_path_permit, list_nodes_with_restic, list_volume_points},
+    state::State,
+    trust::choose_trusted_nodes,
 };
 
 /// Checks that a client may read and change the files of a volume. It needs the same rights as for a

@@ -8,10 +8,10 @@ use super::super::{
     task_start,
 };
 use crate::{access::Call, features::scaling::Lease, leader::dispatcher::Sessions};
-use wharf_cluster::{
-    access::check_entry, model::Service, scaling::Purpose, sleep::is_about_to_run, state::State,
-};
+use wharf_leader::scaling::Purpose;
+use wharf_model::Service;
 use wharf_proto::v1::{Interaction, interaction::What};
+use wharf_replicated::{access::check_entry, sleep::is_about_to_run, state::State};
 
 /// Wakes the target's service, waits for it to start, and returns the lease that keeps it awake. Returns
 /// `None` without waking anything if:

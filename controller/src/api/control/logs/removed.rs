@@ -9,13 +9,13 @@ use crate::{
     features::history::{list_removed_logs, select_named_logs},
     leader::dispatcher::Sessions,
 };
-use wharf_cluster::{
-    access::{Action, Rights},
-    state::State,
-};
 use wharf_proto::{
     history::describe_missing_nodes,
     v1::{LogsRequest, RemovedLog, RemovedLogs},
+};
+use wharf_replicated::{
+    access::{Action, Rights},
+    state::State,
 };
 
 /// Largest number of these logs that are read from one node at the same time.

@@ -4,12 +4,9 @@ use super::{
     super::{service_or_task::ServiceOrTask, task_start},
     task::note,
 };
-use wharf_cluster::{
-    ids::TaskId,
-    model::{Activity, Task, TaskState},
-    state::State,
-};
+use wharf_model::{Activity, Task, TaskState, ids::TaskId};
 use wharf_proto::v1::LogEntry;
+use wharf_replicated::state::State;
 
 impl ServiceOrTask {
     /// Returns the tasks that have logs, because their programs have started.

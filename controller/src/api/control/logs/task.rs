@@ -14,11 +14,9 @@ use crate::{
     core::Core,
     leader::{agent_errors, dispatcher::Sessions},
 };
-use wharf_cluster::{
-    ids::{NodeId, TaskId},
-    state::State,
-};
+use wharf_model::ids::{NodeId, TaskId};
 use wharf_proto::v1::{LogEntry, LogsRequest, StreamData, TaskLogs, open_stream::What, stream_data::Data};
+use wharf_replicated::state::State;
 
 /// Delay before the log is requested again after an interruption.
 const RETRY_DELAY: Duration = Duration::from_secs(1);

@@ -1,19 +1,20 @@
 //! Translates the names that users write at a node's own Docker socket into the names in the cluster's state.
 //!
 //! Users of two nodes can both create a volume `data`, so the cluster stores each object under a name that
-//! includes the creating node (see [`wharf_cluster::local_name`]). Such an object is the node's "own". The
+//! includes the creating node (see [`wharf_model::local_name`]). Such an object is the node's "own". The
 //! socket also shows cluster-wide objects that are on the node, so a name can be ambiguous. The node's own
 //! object then has precedence.
 
 use std::sync::Arc;
 
-use wharf_cluster::{
+use wharf_model::{
+    RUN_STACK, Service, ServiceName, Volume,
     ids::NodeId,
+    is_declared,
     local_name::{creating_node, is_created_on, local_name, stored_name},
-    model::{RUN_STACK, Service, ServiceName, Volume, is_declared},
-    state::State,
 };
 use wharf_proto::v1::GetRequest;
+use wharf_replicated::state::State;
 
 /// Returns the name in the cluster of an object that users of a node create.
 pub(in crate::api::control) fn own_name(state: &State, node: NodeId, name: &str) -> String {
@@ -110,10 +111,8 @@ fn has_data(state: &State, node: NodeId, volume: &Volume) -> bool {
 mod tests {
     use super::*;
     use crate::base::test_commands::execute;
-    use wharf_cluster::{
-        command::Command,
-        model::{NodeDescription, VolumeSpec},
-    };
+    use wharf_model::{NodeDescription, VolumeSpec};
+    use wharf_replicated::command::Command;
 
     fn create_volume(state: &mut State, name: &str, node: Option<NodeId>, kind: &str) {
         let options = [("type".to_owned(), kind.to_owned())].into();

@@ -22,15 +22,15 @@ use super::{
     local_names::{self, find_volume_name, is_of_other_node, is_own, may_use_volume},
 };
 use crate::access::{gate::Caller, write_request::conflict};
-use wharf_cluster::{
-    docker_socket::is_cluster_socket,
-    event::Event,
-    ids::{NodeId, ServiceId},
-    local_name::creating_node,
-    model::{self, INGRESS_NETWORK, NetworkDriver, RUN_STACK, is_declared},
-    state::{NodeLoad, State},
-};
 use wharf_engine::PROJECT_LABEL;
+use wharf_model as model;
+use wharf_model::{
+    INGRESS_NETWORK, NetworkDriver, RUN_STACK,
+    docker_socket::is_cluster_socket,
+    ids::{NodeId, ServiceId},
+    is_declared,
+    local_name::creating_node,
+};
 use wharf_proto::{
     convert::convert_network_spec,
     missing_error,
@@ -38,6 +38,10 @@ use wharf_proto::{
         ContainerSpec, CreateContainerRequest, CreateNetworkRequest, GetRequest, Kind, Mount, VolumeMount,
         mount, object::Object,
     },
+};
+use wharf_replicated::{
+    event::Event,
+    state::{NodeLoad, State},
 };
 
 /// Largest number of containers that the users of a node can create.

@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use super::{Content, Entry, Inspection, table::format_time};
 use crate::raft::{MemberChange, MemberChangeKind};
-use wharf_cluster::{command::Command, state::SnapshotItem};
+use wharf_replicated::{command::Command, state::SnapshotItem};
 
 #[derive(Serialize)]
 struct LogRecord<'a> {

@@ -12,12 +12,11 @@ use crate::{
     base::clock::to_system_time,
     raft::{MemberChange, MemberChangeKind},
 };
-use wharf_cluster::{
-    command::Command,
+use wharf_model::{
+    TaskState,
     ids::{ControllerId, NodeId, ServiceId, Timestamp},
-    model::TaskState,
-    state::State,
 };
+use wharf_replicated::{command::Command, state::State};
 use wharf_units::format_utc;
 
 /// Largest number of characters that are printed of a command.

@@ -11,7 +11,7 @@ use humantime::format_duration;
 
 use super::{RecoveryPlan, describe_controller};
 use crate::base::clock::to_system_time;
-use wharf_cluster::{ids::Timestamp, model::Controller};
+use wharf_model::{Controller, ids::Timestamp};
 use wharf_units::format_utc;
 
 /// Prints that there is nothing to recover.
@@ -85,7 +85,7 @@ pub(super) fn print_done(out: &mut impl Write, survivor: &Controller) -> io::Res
 #[cfg(test)]
 mod tests {
     use super::*;
-    use wharf_cluster::ids::ControllerId;
+    use wharf_model::ids::ControllerId;
 
     fn controller(id: u64) -> Controller {
         Controller {

@@ -22,12 +22,12 @@ use crate::{
     },
     raft::{LogStore, choose_recovery_term, replace_log, storage::LogPosition},
 };
-use wharf_cluster::{
+use wharf_codec::encode_snapshot;
+use wharf_identity::{Authority, ClientContext, Credentials, VaultKey};
+use wharf_replicated::{
     command::{Command, Envelope},
     state::{ACTIVATE_COMMAND, RecoveryController},
 };
-use wharf_codec::encode_snapshot;
-use wharf_identity::{Authority, ClientContext, Credentials, VaultKey};
 use wharf_units::format_utc;
 
 /// Replaces the contents of the data directory with the files of a new controller of the restored cluster.

@@ -10,8 +10,8 @@ use std::{
 
 use super::{RestoreError, disk_error};
 use crate::base::data_dir::DataDir;
-use wharf_cluster::state::State;
 use wharf_codec::backup::{Backup, BackupError, MAX_BACKUP_SIZE};
+use wharf_replicated::state::State;
 
 /// Bytes that must stay free besides the backup and the log created from it, because a full disk stops the
 /// controller.

@@ -2,14 +2,15 @@
 
 use super::*;
 use crate::base::test_commands::{apply_shop, create_task, execute};
-use wharf_cluster::{
-    access::{find_pinned_digest, may_get_image},
-    command::Command,
-    level::Level,
-    model::{Author, DesiredState, NodeDescription, NodeState, ServiceName, ServiceSpec, Slot},
-    state::Reply,
+use wharf_model::{
+    Author, DesiredState, NodeDescription, NodeState, ServiceName, ServiceSpec, Slot, level::Level,
 };
 use wharf_proto::neighbours::is_valid_ticket;
+use wharf_replicated::{
+    access::{find_pinned_digest, may_get_image},
+    command::Command,
+    state::Reply,
+};
 
 const KEY: u64 = 7;
 const TICKET_KEY: [u8; TICKET_KEY_LENGTH] = [1; TICKET_KEY_LENGTH];

@@ -15,10 +15,8 @@ use tokio::sync::Mutex;
 
 use super::Failure;
 use crate::core::{Core, vault::ProxySecret};
-use wharf_cluster::{
-    command::Command,
-    model::{AcmeSettings, ExternalAccount, IssuerKey, ProxyRecord},
-};
+use wharf_model::{AcmeSettings, ExternalAccount, IssuerKey, ProxyRecord};
+use wharf_replicated::command::Command;
 use wharf_tls::http::{HttpError, create_internet_client};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);

@@ -9,10 +9,8 @@ use reqwest::{Method, RequestBuilder};
 use serde_json::{Value, json};
 
 use super::{DnsClient, MARK_PREFIX, RECORD_TTL};
-use wharf_cluster::{
-    model::DnsApi,
-    routing::addresses::{FoundRecords, ManagedHost, RecordPlan},
-};
+use wharf_leader::routing::addresses::{FoundRecords, ManagedHost, RecordPlan};
+use wharf_model::DnsApi;
 use wharf_tls::http::HttpError;
 
 /// Time for which Cloudflare refuses all requests of a user who has exceeded its limit.

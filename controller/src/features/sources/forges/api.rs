@@ -8,10 +8,8 @@ use ring::digest::{SHA256, digest};
 use serde_json::{Value, json};
 use wharf_units::text::clean_output_line;
 
-use wharf_cluster::{
-    model::{DeploymentState, SourceSpec},
-    sources::{Remote, Scheme},
-};
+use wharf_leader::sources::{Remote, Scheme};
+use wharf_model::{DeploymentState, SourceSpec};
 
 /// Longest reason of a forge that users see, in characters.
 const MAX_REASON_LENGTH: usize = 200;

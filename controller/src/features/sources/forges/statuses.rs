@@ -7,7 +7,7 @@
 //! through a channel when the source changes, and ends it by dropping the channel.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
-use wharf_cluster::access::Rights;
+use wharf_replicated::access::Rights;
 
 use anyhow::{Context, Result};
 use backon::{BackoffBuilder, ExponentialBuilder};
@@ -28,11 +28,8 @@ use crate::{
     raft::ProposeError,
     replica::Change,
 };
-use wharf_cluster::{
-    event::Event,
-    ids::Timestamp,
-    model::{DeploymentState, Source, SourceSecret},
-};
+use wharf_model::{DeploymentState, Source, SourceSecret, ids::Timestamp};
+use wharf_replicated::event::Event;
 use wharf_tls::http::HttpError;
 
 /// Time after which a status is no longer sent.

@@ -16,8 +16,9 @@ use tonic::{Status, body::Body};
 
 use super::Forges;
 use crate::{core::Core, features::sources::request_poll};
-use wharf_cluster::{model::SourceSecret, state::State};
+use wharf_model::SourceSecret;
 use wharf_proto::v1::{SourceRequest, source_api_client::SourceApiClient};
+use wharf_replicated::state::State;
 
 /// Start of the path. The name of the source follows.
 pub(crate) const PATH: &str = "/hooks/";

@@ -10,12 +10,10 @@ use crate::{
     features::volume_jobs::{Job, agent_job::is_disconnection},
     leader::dispatcher::Sessions,
 };
-use wharf_cluster::{
-    command::PointNews,
-    model::{DataId, PointData, PointStep, RestorePoint},
-    releases::points::{Chore, ChoreKind, report},
-};
+use wharf_leader::releases::points::{Chore, ChoreKind, report};
+use wharf_model::{DataId, PointData, PointStep, RestorePoint};
 use wharf_proto::v1::{ListPoints, point_step::Step};
+use wharf_replicated::command::PointNews;
 
 /// Delay after a chore that could not be finished.
 const RETRY_DELAY: Duration = Duration::from_secs(10);

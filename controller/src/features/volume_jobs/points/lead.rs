@@ -25,13 +25,10 @@ use crate::{
     leader::dispatcher::Sessions,
     replica::Changes,
 };
-use wharf_cluster::{
-    command::{Command, PointNews},
-    ids::Timestamp,
-    model::{DataId, PointStep, RestorePoint},
-    releases::points::{Work, find_work, report},
-};
+use wharf_leader::releases::points::{Work, find_work, report};
+use wharf_model::{DataId, PointStep, RestorePoint, ids::Timestamp};
 use wharf_proto::v1::{StepFailure, point_step};
+use wharf_replicated::command::{Command, PointNews};
 use wharf_units::text::clean_output_line;
 
 /// Time after the first loss of a stream in a step, from which another loss fails that step.

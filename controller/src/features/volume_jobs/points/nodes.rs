@@ -7,7 +7,7 @@ use futures::future::{join_all, try_join_all};
 use tokio::time::sleep;
 
 use crate::features::volume_jobs::{Job, agent_job::AgentJob};
-use wharf_cluster::model::{DataId, PointData};
+use wharf_model::{DataId, PointData};
 use wharf_proto::v1::{self, OpenVolume, VolumeReply, open_stream::What, point_step, volume_step::Step};
 
 /// Time for an agent to restart, or to connect to a new leader.

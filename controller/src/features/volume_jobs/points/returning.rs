@@ -13,12 +13,10 @@ use crate::features::volume_jobs::{
     repositories::Access,
     standbys,
 };
-use wharf_cluster::{
-    command::PointNews,
-    model::{DataId, PointStep, RestorePoint, RestoredPoint},
-    releases::points::can_back_up,
-};
+use wharf_leader::releases::points::can_back_up;
+use wharf_model::{DataId, PointStep, RestorePoint, RestoredPoint};
 use wharf_proto::v1::{PointReturn, StepFailure, point_step, volume_step::Step};
+use wharf_replicated::command::PointNews;
 
 /// Opens the data with its repositories, from which the nodes take the files that they lack.
 async fn open_with_repositories(job: &Job, point: &RestorePoint) -> Result<Vec<OpenData>> {

@@ -11,17 +11,13 @@ use super::nodes::{OpenData, open_all, run_each, wrap};
 use crate::features::volume_jobs::{
     Job, agent_job::find_step_failure, back_up_before_update, rounds::Rounds,
 };
-use wharf_cluster::{
-    backup::SET_REPOSITORY_COMMAND,
-    ids::Timestamp,
-    model::{CopyMode, DataId, PointData},
-    releases::points::can_back_up,
-    state::State,
-};
+use wharf_leader::releases::points::can_back_up;
+use wharf_model::{CopyMode, DataId, PointData, ids::Timestamp};
 use wharf_proto::v1::{
     EstimatePoint, KeepPoint, ListPoints, NoArguments, PointEstimate, PointRound, StepFailure, VolumeReply,
     point_step, volume_step::Step,
 };
+use wharf_replicated::{backup::SET_REPOSITORY_COMMAND, state::State};
 
 /// Reason why an agent of feature level 9 makes no complete point.
 const LINKS_FILES: &str = "the agent of its node would not copy all files: upgrade the node";

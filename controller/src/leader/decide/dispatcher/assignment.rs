@@ -13,22 +13,19 @@ use super::{
     draining::DrainingTasks,
     image_volumes, start_order,
 };
-use wharf_cluster::{
-    access::find_service_owner,
+use wharf_model::{
+    AllowedSources, Connections, ContainerSpec, CsiRole, DesiredState, FileKind, PortMode, RestartCondition,
+    RestartPolicy, Service, ServiceName, Slot, Task, TaskTemplate, UpdateConfig,
     expand::{self, TaskContext},
     ids::{NodeId, TaskId, to_millis},
-    model::{
-        AllowedSources, Connections, ContainerSpec, CsiRole, DesiredState, FileKind, PortMode,
-        RestartCondition, RestartPolicy, Service, ServiceName, Slot, Task, TaskTemplate, UpdateConfig,
-    },
     planted_bugs::{self, Bug},
-    state::State,
 };
 use wharf_proto::convert::encode_allowed_sources;
 use wharf_proto::v1::{
     AssignedFile, AssignedTask, AssignmentDifference, AssignmentFull, AwaitedService, DataPlan, Generation,
     RebootPlan, TaskMove, TaskOrigin,
 };
+use wharf_replicated::{access::find_service_owner, state::State};
 
 /// Assignment as the agent has received it.
 #[derive(Debug)]
@@ -274,7 +271,7 @@ impl Assignment {
             release_timeout: to_millis(draining.compute_timeout(id)),
             // Time for which the task may then finish the requests of the proxies.
             drain: if draining.contains(id) || super::endpoints::is_draining_guest(state, task) {
-                to_millis(wharf_cluster::routing::find_drain_time(state, task))
+                to_millis(wharf_leader::routing::find_drain_time(state, task))
             } else {
                 0
             },
@@ -333,7 +330,7 @@ fn list_held_route_ports(state: &State, service: &Service) -> Vec<u32> {
     if !state.holds_clients(service) {
         return Vec::new();
     }
-    let ports = wharf_cluster::routing::list_route_ports(service);
+    let ports = wharf_leader::routing::list_route_ports(service);
     ports.into_iter().map(|port| u32::from(port.unwrap_or(0))).collect()
 }
 
@@ -485,7 +482,7 @@ fn choose_desired_state(task: &Task) -> DesiredState {
 mod tests {
     use super::super::fixture::{Fixture, report};
     use super::*;
-    use wharf_cluster::model::TaskState;
+    use wharf_model::TaskState;
 
     const NO_DRAINING: DrainingTasks = DrainingTasks::none();
 
@@ -547,8 +544,9 @@ mod tests {
             let full = Assignment::new(node, 1, 1).build_full(&fixture.state, [task], &NO_DRAINING);
             full.tasks[0].survives_unhealthy_start
         };
-        fixture
-            .execute(wharf_cluster::command::Command::RaiseLevel { to: wharf_cluster::level::Level::NEWEST });
+        fixture.execute(wharf_replicated::command::Command::RaiseLevel {
+            to: wharf_model::level::Level::NEWEST,
+        });
         assert!(survives(&fixture));
         fixture.report(report(task, node, TaskState::Running));
         assert!(!survives(&fixture));
@@ -557,7 +555,7 @@ mod tests {
     #[test]
     fn only_the_new_tasks_of_a_rollout_are_checked_early() {
         use crate::base::test_commands::apply_shop;
-        use wharf_cluster::command::{Command, NewTask};
+        use wharf_replicated::command::{Command, NewTask};
 
         let mut fixture = Fixture::new();
         let node = fixture.node;
@@ -567,7 +565,7 @@ mod tests {
             Assignment::new(node, 1, 1).build_full(&fixture.state, [task], &NO_DRAINING).tasks[0].is_awaited
         };
         assert!(!is_awaited(&fixture, old));
-        let mut web = wharf_cluster::model::ServiceSpec::default();
+        let mut web = wharf_model::ServiceSpec::default();
         web.template.container.image = "web:2".to_owned();
         fixture.execute(apply_shop([("web", web)]));
         let service = fixture.state.task(old).unwrap().service;
@@ -582,16 +580,15 @@ mod tests {
 
     #[test]
     fn a_successor_on_another_node_is_checked_early() {
-        use wharf_cluster::command::{Command, NewTask};
+        use wharf_replicated::command::{Command, NewTask};
 
         let mut fixture = Fixture::new();
         let first = fixture.place();
         let Task { service, slot, template_version, .. } = **fixture.state.task(first).unwrap();
-        let description =
-            wharf_cluster::model::NodeDescription { hostname: "other".to_owned(), ..Default::default() };
+        let description = wharf_model::NodeDescription { hostname: "other".to_owned(), ..Default::default() };
         fixture.execute(Command::RegisterNode { description });
         let other = fixture.state.nodes().find(|node| node.id != fixture.node).unwrap().id;
-        let ready = wharf_cluster::model::NodeState::Ready;
+        let ready = wharf_model::NodeState::Ready;
         fixture.execute(Command::SetNodeStates { nodes: vec![(other, ready, String::new())] });
         fixture.report(report(first, fixture.node, TaskState::Failed));
         let desired = DesiredState::Running;

@@ -1,8 +1,8 @@
 //! The parts of an assignment that limit what a task reaches, on its node and beyond it.
 
-use wharf_cluster::{
+use wharf_model::{Service, Task};
+use wharf_replicated::{
     access::{Privilege, check_privilege, find_service_owner},
-    model::{Service, Task},
     state::State,
 };
 

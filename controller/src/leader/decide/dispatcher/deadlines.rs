@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use wharf_cluster::ids::NodeId;
+use wharf_model::ids::NodeId;
 
 /// Deadlines by which nodes have to send their next message. A node without a deadline is not monitored.
 #[derive(Debug, Default)]

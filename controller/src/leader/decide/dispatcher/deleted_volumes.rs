@@ -1,14 +1,11 @@
 //! Messages about the deleted volumes that a node keeps.
 
-use wharf_cluster::{
-    ids::NodeId,
-    model::{Custody, DeletedVolumeReport, DeletionOrder},
-    state::State,
-};
+use wharf_model::{Custody, DeletedVolumeReport, DeletionOrder, ids::NodeId};
 use wharf_proto::{
     convert::check_stored_volume_name,
     v1::{HeldDeletedVolumes, RemoveVolumes},
 };
+use wharf_replicated::state::State;
 
 /// Largest number of deleted volumes that a node can report.
 const MAX_DELETED_VOLUMES: usize = 100_000;

@@ -13,11 +13,11 @@ use std::{
 };
 
 use super::{endpoints::is_draining, network_changes::Audience, networks::NetworkIndex};
-use wharf_cluster::{
+use wharf_model::{
+    NodeState,
     ids::{NodeId, TaskId},
-    model::NodeState,
-    state::State,
 };
+use wharf_replicated::state::State;
 
 /// Time that a task waits for each sender. Agents wait at least 3 seconds by themselves. That is too short
 /// for thousands of nodes, because the leader informs one node after the other.

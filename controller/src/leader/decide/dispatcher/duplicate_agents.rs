@@ -16,12 +16,8 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use wharf_cluster::{
-    command::Command,
-    ids::NodeId,
-    model::{Node, NodeDescription, NodeState, RefusedCopy},
-    state::State,
-};
+use wharf_model::{Node, NodeDescription, NodeState, RefusedCopy, ids::NodeId};
+use wharf_replicated::{command::Command, state::State};
 
 /// Largest delay of a message. A message of the first agent that arrives within this time after the second
 /// agent has connected may have been sent before, so it does not show that the first agent still runs.

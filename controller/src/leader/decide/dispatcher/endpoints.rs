@@ -6,23 +6,22 @@
 
 use std::{collections::BTreeSet, net::Ipv4Addr};
 
-use wharf_cluster::{
+use wharf_engine::container_id;
+use wharf_leader::{
     canary::has_only_canaries,
-    event::Event,
+    routing::{find_network_owner, must_hold_requests},
+};
+use wharf_model::{
+    ContainerSpec, DesiredState, NetworkDriver, NetworkMode, Node, NodeState, Service, Slot, Task, TaskState,
+    choose_hostname,
     expand::{TaskContext, expand},
     ids::{NodeId, ServiceId, TaskId},
-    model::{
-        ContainerSpec, DesiredState, NetworkDriver, NetworkMode, Node, NodeState, Service, Slot, Task,
-        TaskState, choose_hostname,
-    },
-    routing::{find_network_owner, must_hold_requests},
-    state::State,
 };
-use wharf_engine::container_id;
 use wharf_proto::{
     network_packing::TaskRow,
     v1::{CanaryShare, TaskAlias, TaskEndpoint},
 };
+use wharf_replicated::{event::Event, state::State};
 
 /// Number of digits of a container's id that Docker's clients show.
 const SHORT_ID_LENGTH: usize = 12;

@@ -7,12 +7,11 @@ use super::{
     DispatcherState, EndReason, JOIN_TIMEOUT, draining::DrainingTasks, endpoints::list_holdable_services,
     list_controller_addresses, networks::NetworkIndex, node_tasks::NodeTasks, start_order::WaitingTasks,
 };
-use wharf_cluster::{
-    event::Event,
+use wharf_model::{
+    DeletionOrder, Mode, NodeState, PortMode, RestartPolicy, ServiceName, Task,
     ids::{NodeId, ServiceId, TaskId},
-    model::{DeletionOrder, Mode, NodeState, PortMode, RestartPolicy, ServiceName, Task},
-    state::State,
 };
+use wharf_replicated::{event::Event, state::State};
 
 impl DispatcherState {
     /// Processes an applied event. The `match` has no wildcard, so that a new event does not compile until

@@ -13,11 +13,8 @@ use super::{
     DispatcherState,
     returning_nodes::{MAX_WAIT_FOR_OTHERS, were_lost_together},
 };
-use wharf_cluster::{
-    ids::NodeId,
-    model::{Node, NodeState},
-    state::State,
-};
+use wharf_model::{Node, NodeState, ids::NodeId};
+use wharf_replicated::state::State;
 
 impl DispatcherState {
     /// Called when the agent of `returning` has opened a session. If this node was lost, it is expected back,

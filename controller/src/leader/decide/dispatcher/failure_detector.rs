@@ -27,7 +27,7 @@ use super::{
     deadlines::Deadlines,
     mass_loss::{MassLossGuard, Outcome},
 };
-use wharf_cluster::{
+use wharf_model::{
     ids::NodeId,
     planted_bugs::{self, Bug},
 };

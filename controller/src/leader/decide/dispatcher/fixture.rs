@@ -1,13 +1,13 @@
 //! Cluster state for tests of the dispatcher, with one node and one service. The service uses a config, whose
 //! content the dispatcher sends to the node, and a variable with placeholders, which the dispatcher replaces.
 
-use wharf_cluster::{
-    command::{Command, TaskReport},
+use wharf_model::{
+    DesiredState, FileKind, FileSpec, FileUse, NodeDescription, NodeState, ServiceName, ServiceSpec, Slot,
+    StackSpec, TaskState,
     ids::{NodeId, TaskId, Timestamp},
-    model::{
-        DesiredState, FileKind, FileSpec, FileUse, NodeDescription, NodeState, ServiceName, ServiceSpec,
-        Slot, StackSpec, TaskState,
-    },
+};
+use wharf_replicated::{
+    command::{Command, TaskReport},
     state::{Reply, State},
 };
 
@@ -101,7 +101,7 @@ pub(super) fn report(task: TaskId, node: NodeId, state: TaskState) -> TaskReport
         container: None,
         node_trouble: false,
         unhealthy: false,
-        hindrances: wharf_cluster::model::Hindrances::default(),
+        hindrances: wharf_model::Hindrances::default(),
         data: std::collections::BTreeMap::new(),
         never_started: false,
         exposed_port: None,

@@ -7,14 +7,10 @@
 use std::{cmp::Reverse, collections::BTreeMap, net::Ipv4Addr};
 
 use super::DispatcherState;
-use wharf_cluster::{
-    event::Event,
-    ids::NodeId,
-    model::{Node, NodeState, ProxyRecord},
-    routing::runs_proxy,
-    state::State,
-};
+use wharf_leader::routing::runs_proxy;
+use wharf_model::{Node, NodeState, ProxyRecord, ids::NodeId};
 use wharf_proto::v1::FloatingAddress;
+use wharf_replicated::{event::Event, state::State};
 
 /// Number of nodes that watch the address. The others cause no traffic for it.
 const CANDIDATES: usize = 3;

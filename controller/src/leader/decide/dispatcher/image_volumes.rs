@@ -1,10 +1,8 @@
 //! The part of a task's assignment about the paths that only its image declares.
 
-use wharf_cluster::{
-    model::{DesiredState, ImageVolumeScope, Mount, MountKind, Service, Task},
-    state::State,
-};
+use wharf_model::{DesiredState, ImageVolumeScope, Mount, MountKind, Service, Task};
 use wharf_proto::v1::ImageVolumePlan;
+use wharf_replicated::state::State;
 
 /// Values for whose change a task is sent again.
 #[derive(Debug, PartialEq)]
@@ -78,7 +76,8 @@ pub(super) fn create_plan(state: &State, service: &Service, task: &Task) -> Imag
 mod tests {
     use super::super::fixture::Fixture;
     use super::*;
-    use wharf_cluster::{command::Command, level::Level};
+    use wharf_model::level::Level;
+    use wharf_replicated::command::Command;
 
     #[test]
     fn data_is_spared_unless_the_stack_is_removed_with_it() {

@@ -6,10 +6,8 @@
 
 use std::{collections::BTreeMap, net::Ipv4Addr};
 
-use wharf_cluster::{
-    ids::{NodeId, TaskId},
-    state::State,
-};
+use wharf_model::ids::{NodeId, TaskId};
+use wharf_replicated::state::State;
 
 /// Addresses of the moved tasks that have not ended.
 #[derive(Debug, Default)]

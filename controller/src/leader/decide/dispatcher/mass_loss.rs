@@ -20,7 +20,7 @@ use std::{
     time::Duration,
 };
 
-use wharf_cluster::ids::NodeId;
+use wharf_model::ids::NodeId;
 
 /// A mass loss ends after this many hold times at the latest, however often nodes come and go.
 const MAX_HOLD_FACTOR: u32 = 5;

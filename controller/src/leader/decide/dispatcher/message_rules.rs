@@ -4,12 +4,10 @@
 //!
 //! The state may change until a report is committed, so the state machine checks tasks again.
 
-use wharf_cluster::{
-    ids::{NodeId, TaskId},
-    routing::runs_proxy,
-    state::State,
-};
+use wharf_leader::routing::runs_proxy;
+use wharf_model::ids::{NodeId, TaskId};
 use wharf_proto::v1::agent_message::Message;
+use wharf_replicated::state::State;
 
 /// Node that has sent a message. Its methods are the rules.
 struct Sender<'a> {

@@ -10,16 +10,16 @@ use super::{
     DispatcherState, EndReason, Session, SessionKey,
     duplicate_agents::{CurrentSession, Decision, describe_copy, is_other_machine},
 };
-use wharf_cluster::{
+use wharf_model::{
+    NodeDescription, TaskState, Volume,
     ids::NodeId,
-    model::{NodeDescription, TaskState, Volume},
     planted_bugs::{self, Bug},
-    state::State,
 };
 use wharf_proto::{
     convert::Invalid,
     v1::{Heartbeat, Hello, TaskReports, agent_message::Message},
 };
+use wharf_replicated::state::State;
 
 /// Largest number of reports in one message.
 const MAX_REPORTS: usize = 10_000;

@@ -15,7 +15,7 @@ use super::{
     networks::{NetworkIndex, NetworkItem},
     task_announcements::is_announcement,
 };
-use wharf_cluster::ids::NodeId;
+use wharf_model::ids::NodeId;
 
 /// Number of changed tasks after which a message takes no further tasks, so that each session is served soon.
 const TASKS_PER_MESSAGE: usize = 500;

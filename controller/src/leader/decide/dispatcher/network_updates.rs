@@ -18,18 +18,21 @@ use super::{
     networks::{NetworkIndex, NetworkItem},
     peers::describe_peer,
 };
-use wharf_cluster::{
+use wharf_model as model;
+use wharf_model::{
+    EndpointMode, INGRESS_NETWORK, Network, NetworkDriver, PortMode, Subnet,
     ids::{NodeId, ServiceId, TaskId},
     local_name::{find_naming_stack, local_name},
-    model::{self, EndpointMode, INGRESS_NETWORK, Network, NetworkDriver, PortMode, Subnet},
-    peer_paths::{PeerPath, Protection, choose_protection},
-    state::{State, select_route_labels},
 };
 use wharf_proto::convert::encode_allowed_sources;
 use wharf_proto::network_packing::{TaskChanges, TaskRow, pack};
 use wharf_proto::v1::{
     IngressPort, NetworkNews, NetworkPeer, NetworkSpec, NodeIsolation, NodeNetwork, PeerChanges, Port,
     RelayPartners, ServiceEndpoint, ServiceNetwork, VersionPort,
+};
+use wharf_replicated::{
+    peer_paths::{PeerPath, Protection, choose_protection},
+    state::{State, select_route_labels},
 };
 
 /// Network updates sent in one session.

@@ -23,13 +23,12 @@ use super::{
     network_changes::Audience,
     peers::PeerIndex,
 };
-use wharf_cluster::{
-    event::Event,
+use wharf_leader::routing::find_network_owner;
+use wharf_model::{
+    Network, NetworkDriver, NodeState, PortMode, Task,
     ids::{NodeId, ServiceId, TaskId},
-    model::{Network, NetworkDriver, NodeState, PortMode, Task},
-    routing::find_network_owner,
-    state::State,
 };
+use wharf_replicated::{event::Event, state::State};
 
 use wharf_proto::network_packing::TaskRow;
 

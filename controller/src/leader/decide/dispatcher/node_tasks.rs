@@ -3,12 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use wharf_cluster::{
-    event::Event,
+use wharf_model::{
     ids::{NodeId, TaskId},
     planted_bugs::{self, Bug},
-    state::State,
 };
+use wharf_replicated::{event::Event, state::State};
 
 /// Tasks of each node.
 #[derive(Debug, Default)]

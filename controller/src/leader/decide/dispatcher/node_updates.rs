@@ -8,15 +8,17 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use super::{deleted_volumes::parse_report, returning_nodes::ReturningNodes};
-use wharf_cluster::{
-    command::{Command, DirectoryReport, FoundDirectory},
+use wharf_model::{
+    DeletedVolumeReport, DirectoryKey, Node, NodeDescription, NodeState,
     ids::{NodeId, TaskId, Timestamp},
-    model::{DeletedVolumeReport, DirectoryKey, Node, NodeDescription, NodeState},
-    state::State,
 };
 use wharf_proto::{
     convert::{check_service_name, check_stored_volume_name},
     v1::{self, DirectoryConflicts, UsedDirectories, UsedDirectory, VolumesHeld},
+};
+use wharf_replicated::{
+    command::{Command, DirectoryReport, FoundDirectory},
+    state::State,
 };
 
 /// Largest number of updates in one proposal.

@@ -7,12 +7,8 @@ use super::{
     DispatcherState, EndReason,
     failure_detector::{DetectionInput, SilentNodes},
 };
-use wharf_cluster::{
-    command::Command,
-    ids::NodeId,
-    model::{Node, NodeState},
-    state::State,
-};
+use wharf_model::{Node, NodeState, ids::NodeId};
+use wharf_replicated::{command::Command, state::State};
 
 /// New state of a node, with the message that its status shows.
 type StateChange = (NodeId, NodeState, String);

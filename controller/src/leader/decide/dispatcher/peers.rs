@@ -7,13 +7,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use wharf_cluster::{
-    ids::NodeId,
-    model::Node,
+use wharf_model::{Node, ids::NodeId};
+use wharf_proto::v1::NetworkPeer;
+use wharf_replicated::{
     peer_paths::{PeerPath, Relays, SITE_LABEL, is_declared_private, may_need_relay},
     state::State,
 };
-use wharf_proto::v1::NetworkPeer;
 
 /// Index of the nodes as ends of tunnels.
 #[derive(Debug, Default)]

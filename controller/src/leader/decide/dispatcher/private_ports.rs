@@ -2,7 +2,7 @@
 //! connect.
 
 use super::DispatcherState;
-use wharf_cluster::{event::Event, state::State};
+use wharf_replicated::{event::Event, state::State};
 
 impl DispatcherState {
     pub(super) fn observe_machine_addresses(&mut self, state: &State, event: &Event) {

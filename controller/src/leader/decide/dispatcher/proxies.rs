@@ -13,17 +13,13 @@ use std::{
 use bytes::Bytes;
 
 use super::DispatcherState;
-use wharf_cluster::{
-    event::Event,
-    ids::NodeId,
-    model::{FileKind, Issuer, NodeState, ProxyRecord},
-    routing::{
-        Routing,
-        certificates::{FALLBACK_NAME, is_served, list_private_hosts, rank_certificate},
-    },
-    state::State,
+use wharf_leader::routing::{
+    Routing,
+    certificates::{FALLBACK_NAME, is_served, list_private_hosts, rank_certificate},
 };
+use wharf_model::{FileKind, Issuer, NodeState, ProxyRecord, ids::NodeId};
 use wharf_proto::v1::{HostRoutes, ProxyCertificate, ProxyFile, ProxyNews, ProxyStatus};
+use wharf_replicated::{event::Event, state::State};
 use wharf_routes::control::{Challenge, Entrance};
 
 /// Limits of an agent's status. A proxy has one port for HTTP and one for HTTPS.

@@ -3,11 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use wharf_cluster::{
-    ids::TaskId,
-    model::{DOCKER_HUB, DesiredState, HolderRole, Task, image_registry},
-    state::State,
-};
+use wharf_model::{DOCKER_HUB, DesiredState, HolderRole, Task, ids::TaskId, image_registry};
 use wharf_proto::{
     interact::find_remote_image,
     v1::{
@@ -15,6 +11,7 @@ use wharf_proto::{
         open_stream,
     },
 };
+use wharf_replicated::state::State;
 
 /// Registry settings that were sent in one session.
 #[derive(Debug, Default)]
@@ -162,8 +159,9 @@ fn find_logins<'a>(state: &'a State, hosts: impl IntoIterator<Item = &'a str>) -
 mod tests {
     use super::super::fixture::Fixture;
     use super::*;
-    use wharf_cluster::{command::Command, model};
+    use wharf_model as model;
     use wharf_proto::v1::{NodeImagesRequest, PullNodeImage, node_images_request};
+    use wharf_replicated::command::Command;
 
     fn log_in(fixture: &mut Fixture, host: &str) {
         let login = model::RegistryLogin { user: "ann".into(), password: b"sealed".to_vec().into() };

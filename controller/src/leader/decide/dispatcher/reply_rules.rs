@@ -2,16 +2,16 @@
 //! what `message_rules` is for sessions. [`confine_reply`] runs before any feature sees a reply, and a new
 //! kind of request or of reply does not compile without its rule.
 
-use wharf_cluster::{
+use wharf_leader::routing::runs_proxy;
+use wharf_model::{
+    Node,
     ids::{NodeId, TaskId},
-    model::Node,
-    routing::runs_proxy,
-    state::State,
 };
 use wharf_proto::v1::{
     Kind, NodeUsage, node_images_reply::Reply, node_images_request::What as ImageRequest, open_stream::What,
     stream_data::Data,
 };
+use wharf_replicated::state::State;
 
 /// What the leader has asked an agent for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

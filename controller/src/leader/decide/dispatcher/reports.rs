@@ -4,7 +4,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use super::SessionKey;
-use wharf_cluster::{command::TaskReport, state::State};
+use wharf_replicated::{command::TaskReport, state::State};
 
 /// Approximate largest size of a proposal, in bytes.
 const MAX_BATCH_BYTES: usize = 512 << 10;

@@ -11,11 +11,11 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use wharf_cluster::{
+use wharf_model::{
+    Node, NodeState,
     ids::{NodeId, Timestamp},
-    model::{Node, NodeState},
-    state::State,
 };
+use wharf_replicated::state::State;
 
 /// Longest time for which nodes that have reconnected wait for the others. It is longer than agents pause
 /// between two attempts to connect.

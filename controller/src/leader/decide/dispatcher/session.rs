@@ -14,14 +14,12 @@ use super::{
     registries::SentSettings,
 };
 use crate::base::clock::millis;
-use wharf_cluster::{
-    ids::{NodeId, TaskId},
-    state::State,
-};
+use wharf_model::ids::{NodeId, TaskId};
 use wharf_proto::v1::{
     Controllers, FloatingAddress, HeartbeatTaken, HostRoutes, NetworkNews, OpenStream, Pace, RemoveVolumes,
     ReportsTaken, TasksReleased, Welcome, controller_message::Message,
 };
+use wharf_replicated::state::State;
 
 /// Largest number of stream requests that wait for an agent.
 const MAX_STREAM_REQUESTS: usize = 256;

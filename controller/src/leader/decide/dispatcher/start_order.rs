@@ -3,14 +3,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use wharf_cluster::{
-    event::Event,
+use wharf_leader::orchestrator::{follows_outage, list_awaited_services, plan_start_without_controllers};
+use wharf_model::{
+    ServiceName, Task, TaskState,
     ids::{NodeId, ServiceId, TaskId},
-    model::{ServiceName, Task, TaskState},
-    orchestrator::{follows_outage, list_awaited_services, plan_start_without_controllers},
-    state::State,
 };
 use wharf_proto::v1::{AwaitedService, RebootPlan};
+use wharf_replicated::{event::Event, state::State};
 
 /// Returns the services that have to run on the node of a task before it starts.
 pub(super) fn list_awaited(state: &State, task: &Task) -> Vec<AwaitedService> {
@@ -114,7 +113,8 @@ impl WaitingTasks {
 mod tests {
     use super::super::fixture::Fixture;
     use super::*;
-    use wharf_cluster::{command::Command, model::NodeDescription};
+    use wharf_model::NodeDescription;
+    use wharf_replicated::command::Command;
 
     #[test]
     fn only_the_only_node_may_start_tasks_after_a_reboot_by_itself() {

@@ -14,7 +14,7 @@ use std::{
 };
 
 use super::networks::{NetworkIndex, NetworkItem};
-use wharf_cluster::ids::NodeId;
+use wharf_model::ids::NodeId;
 
 /// Pause that an update causes for each node that receives it.
 const PAUSE_PER_NODE: Duration = Duration::from_millis(10);

@@ -19,13 +19,12 @@ mod volumes;
 
 use super::*;
 use crate::base::test_commands::{apply_shop, create_task};
-use wharf_cluster::{
-    command::Envelope,
+use wharf_model::{
+    NodeDescription, ServiceName, ServiceSpec, Slot,
     ids::{TaskId, Timestamp},
-    model::{NodeDescription, ServiceName, ServiceSpec, Slot},
-    state::Reply,
 };
 use wharf_proto::v1::{self, Generation, Heartbeat, Hello, TaskReports, agent_message};
+use wharf_replicated::{command::Envelope, state::Reply};
 
 /// A node is down after 5 s without a message. Nodes that become unreachable together are `unknown` until
 /// nothing has changed for 60 s.
@@ -53,7 +52,7 @@ impl TestCluster {
         // The leader of term 1. There were no sessions before.
         let dispatcher = DispatcherState::new(1, 0, TIMINGS, &state, Duration::ZERO);
         let mut cluster = TestCluster { state, dispatcher, now: Duration::ZERO, peers: [].into() };
-        cluster.execute(Command::RaiseLevel { to: wharf_cluster::level::Level::PREVIOUS });
+        cluster.execute(Command::RaiseLevel { to: wharf_model::level::Level::PREVIOUS });
         let nodes: Vec<NodeId> = (0..nodes).map(|number| cluster.register(&format!("n{number}"))).collect();
         for node in &nodes {
             cluster.open_session(*node).unwrap();

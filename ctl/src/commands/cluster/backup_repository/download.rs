@@ -15,9 +15,9 @@ use tokio::{
     io::{AsyncBufReadExt, BufReader},
     process::Command,
 };
-use wharf_cluster::backup::{Repository, STATE_FILE, STATE_TAG, Section, retries_missing_bucket};
 use wharf_identity::RepositoryKey;
 use wharf_proto::v1::SavedCopy;
+use wharf_replicated::backup::{Repository, STATE_FILE, STATE_TAG, Section, retries_missing_bucket};
 use wharf_units::text::clean_output_line;
 
 /// Returns the decrypted backup with the id `wanted`, or the newest. The file has no name, so it cannot stay

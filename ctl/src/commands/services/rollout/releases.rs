@@ -14,11 +14,11 @@ use wharf_client::{
     release_changes::{Builds, fetch_builds, list_moved_digests, summarize_release},
     rollout::describe_reason,
 };
-use wharf_cluster::diff::Disclosure;
 use wharf_proto::{
     display::{describe_kept, describe_origin, describe_outcome},
     v1::{GetRequest, Kind, Release, Stack},
 };
+use wharf_replicated::diff::Disclosure;
 
 /// Largest number of characters for the changes of one release in the table, without `-o wide`.
 const MAX_CHANGES_WIDTH: usize = 120;

@@ -8,7 +8,7 @@ use crate::{
     steps::generated_project::{SERVICE, env_file_entries, load_generated_project, parse_ulimit},
 };
 use serde_json::{Value, json};
-use wharf_cluster::model::{PortMode, ServiceSpec};
+use wharf_model::{PortMode, ServiceSpec};
 
 /// Returns the service for the arguments of `wharf run`.
 ///
@@ -189,7 +189,7 @@ mod tests {
     use super::*;
     use crate::cli::{Cli, Command};
     use clap::Parser;
-    use wharf_cluster::model::{MountKind, NetworkMode, Protocol};
+    use wharf_model::{MountKind, NetworkMode, Protocol};
 
     fn spec(line: &[&str]) -> Result<ServiceSpec> {
         let cli = Cli::try_parse_from(["wharf", "run"].iter().chain(line)).unwrap();

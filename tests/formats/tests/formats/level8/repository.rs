@@ -2,8 +2,8 @@
 
 use crate::fixtures::{TIMEOUT, restore_state, start_cluster, unpack_repository};
 use std::{fs, process::Command};
-use wharf_cluster::backup::{REGISTRY_TAG, Section, format_backup_owner, parse_backup_owner};
 use wharf_identity::RepositoryKey;
+use wharf_replicated::backup::{REGISTRY_TAG, Section, format_backup_owner, parse_backup_owner};
 use wharf_tests::{Cluster, wait_until};
 
 /// Key that the client derives from the repository's password.

@@ -3,10 +3,8 @@
 use crate::fixtures::{locate, open_backup};
 use std::fs;
 use wharf_agent::store::Store;
-use wharf_cluster::{
-    model::{CopyRole, Progress, ReleaseOrigin, ReleaseOutcome, Service, ServiceName, Slot},
-    state::State,
-};
+use wharf_model::{CopyRole, Progress, ReleaseOrigin, ReleaseOutcome, Service, ServiceName, Slot};
+use wharf_replicated::state::State;
 
 fn read_state() -> State {
     open_backup(8).state().expect("read the state in the backup")

@@ -9,25 +9,27 @@ use std::{
 };
 
 use wharf_agent::volumes::directory::{Delivery, DirectoryCopy, select_merges};
-use wharf_cluster::{
-    command::{Command, Envelope, TaskReport},
-    directories::{find_inner_path, has_data, list_unshared_volumes},
-    ids::{NodeId, Timestamp},
-    level::Level,
-    model::{
-        Availability, ContainerSpec, DesiredState, DirectoryMount, Mount, MountKind, NodeDescription,
-        NodeState, Platform, Service, ServiceName, StackSpec, Task, TaskState,
-    },
+use wharf_controller::features::projects::{Contents, StagedProject};
+use wharf_identity::VaultKey;
+use wharf_leader::{
     orchestrator::{Limits, ReconcileQueue, reconcile},
     releases::{RiskKind, create_undo, find_undo_risk, plan_service_undo},
     scheduler::schedule,
-    state::{Reply, State},
 };
-use wharf_controller::features::projects::{Contents, StagedProject};
-use wharf_identity::VaultKey;
+use wharf_model::{
+    Availability, ContainerSpec, DesiredState, DirectoryMount, Mount, MountKind, NodeDescription, NodeState,
+    Platform, Service, ServiceName, StackSpec, Task, TaskState,
+    ids::{NodeId, Timestamp},
+    level::Level,
+};
 use wharf_proto::{
     project::{CONFLICTS_NAME, join_paths},
     v1::{self, ProjectListing},
+};
+use wharf_replicated::{
+    command::{Command, Envelope, TaskReport},
+    directories::{find_inner_path, has_data, list_unshared_volumes},
+    state::{Reply, State},
 };
 
 use super::model::Observation;

@@ -4,7 +4,7 @@ use std::{fs, path::PathBuf};
 
 use tempfile::TempDir;
 use wharf_client::{LoadInput, project::Loader};
-use wharf_cluster::model::{Mount, MountKind};
+use wharf_model::{Mount, MountKind};
 use wharf_proto::v1::{OfferedMount, offered_mount::Content};
 
 use super::cluster::{Cluster, STACK};

@@ -5,14 +5,8 @@
 
 use crate::checks::{Check, Checked, ensure};
 use std::collections::{BTreeMap, BTreeSet};
-use wharf_cluster::{
-    dependency::is_one_shot,
-    event::Event,
-    ids::ServiceId,
-    level::Level,
-    model::{Baseline, ChangeRecord, Progress, Service},
-    state::State,
-};
+use wharf_model::{Baseline, ChangeRecord, Progress, Service, ids::ServiceId, level::Level};
+use wharf_replicated::{dependency::is_one_shot, event::Event, state::State};
 
 /// Records of feature level 8, kept beside a state that no longer has them.
 #[derive(Debug, Default)]
@@ -59,7 +53,7 @@ impl Baselines {
                 continue;
             };
             let (derived, mut recorded) =
-                (state.find_last_changes(service), wharf_cluster::LastChanges::from(record));
+                (state.find_last_changes(service), wharf_replicated::LastChanges::from(record));
             // A release that was merged into its successor has that number now.
             recorded.releases = recorded.releases.map(|range| {
                 let listed = state.stack(&service.name.stack).into_iter().flat_map(|stack| &stack.releases);

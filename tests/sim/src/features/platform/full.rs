@@ -13,12 +13,9 @@ use crate::{
     world::World,
 };
 use std::{collections::BTreeMap, sync::Arc};
-use wharf_cluster::{
-    command::Command,
-    ids::{NodeId, TaskId},
-    state::State,
-};
 use wharf_controller::replica::Changes;
+use wharf_model::ids::{NodeId, TaskId};
+use wharf_replicated::{command::Command, state::State};
 
 /// Cluster with Raft, sessions, agents and all kinds of faults.
 pub struct FullCluster {

@@ -11,12 +11,9 @@ use std::{
     mem,
     sync::{Arc, mpsc::Sender},
 };
-use wharf_cluster::{
-    command::Command,
-    ids::{NodeId, TaskId},
-    state::State,
-};
 use wharf_controller::replica::{Batch, Change};
+use wharf_model::ids::{NodeId, TaskId};
+use wharf_replicated::{command::Command, state::State};
 
 pub(crate) struct HostedCluster {
     pub(crate) moment: Moment,

@@ -13,17 +13,20 @@ use crate::{
     time::{Clock, MILLI, Micros, SECOND},
 };
 use std::{collections::BTreeMap, mem, sync::Arc};
-use wharf_cluster::{
-    command::{Command, Envelope, TaskReport},
-    event::Event,
-    ids::{NodeId, TaskId, Timestamp},
-    level::Level,
-    model::{self, DesiredState, Exit, NodeDescription, NodeDevice, NodeState, Task, TaskState},
-    state::{Reply, State},
-};
 use wharf_controller::{
     leader::decide::{Orchestrator, Scheduler},
     replica::{Batch, Change},
+};
+use wharf_model as model;
+use wharf_model::{
+    DesiredState, Exit, NodeDescription, NodeDevice, NodeState, Task, TaskState,
+    ids::{NodeId, TaskId, Timestamp},
+    level::Level,
+};
+use wharf_replicated::{
+    command::{Command, Envelope, TaskReport},
+    event::Event,
+    state::{Reply, State},
 };
 
 /// Label of a node on which starting tasks do not become healthy.

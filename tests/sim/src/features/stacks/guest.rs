@@ -2,7 +2,7 @@
 
 use super::Role;
 use crate::scenario::copies::VOLUMES;
-use wharf_cluster::model::{Mount, MountKind, Placement, RestartCondition, StackSpec, VolumeSpec};
+use wharf_model::{Mount, MountKind, Placement, RestartCondition, StackSpec, VolumeSpec};
 
 /// Services with data, and their volumes. None has both, because the scenario decides when units are joined.
 const USERS: [(Role, &str); 5] = [

@@ -4,11 +4,11 @@
 use super::{Blueprint, Role};
 use crate::{features::Climate, rng::Rng};
 use std::{collections::BTreeMap, sync::Arc};
-use wharf_cluster::{
+use wharf_model::{
+    FileKind, FileSpec, FileUse, Mount, MountKind, NetworkDriver, NetworkSpec, StackSpec, VolumeSpec,
+};
+use wharf_replicated::{
     directories::{PathUse, arrange},
-    model::{
-        FileKind, FileSpec, FileUse, Mount, MountKind, NetworkDriver, NetworkSpec, StackSpec, VolumeSpec,
-    },
     state::State,
 };
 

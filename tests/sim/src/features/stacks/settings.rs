@@ -2,12 +2,11 @@
 
 use super::{Blueprint, Role, ServicePlan};
 use crate::{features::Climate, program::JOB_COMMAND, rng::Rng, workload::SHARED_VOLUME};
-use wharf_cluster::ids::Millis;
-use wharf_cluster::model::{
+use wharf_model::{
     Affinity, Canary, ContainerSpec, DeviceRequest, Distance, EndpointMode, FailureAction, HealthCheck,
     HealthTest, Mode, Mount, MountKind, NetworkMode, NetworkUse, Order, Overlap, Placement, Platform, Port,
     PortMode, PortRange, Preference, Protocol, Reservation, RestartCondition, RestartOrigin, RestartPolicy,
-    ScalePolicy, Schedule, ServiceSpec, Strategy, Submounts, UpdateConfig,
+    ScalePolicy, Schedule, ServiceSpec, Strategy, Submounts, UpdateConfig, ids::Millis,
 };
 use wharf_routes::labels::ROUTE_LABEL;
 

@@ -3,10 +3,7 @@
 use super::{TICK, ledger::Writes};
 use anyhow::{Context, Result, ensure};
 use std::{collections::BTreeMap, sync::Arc};
-use wharf_cluster::{
-    ids::Timestamp,
-    model::{CopyRole, VolumeCopy, find_former_epoch},
-};
+use wharf_model::{CopyRole, VolumeCopy, find_former_epoch, ids::Timestamp};
 use wharf_standby::{DiskStep, Fate, Record, Source, Tending, add_ancestors};
 
 /// In one of this many ticks, the disk has no room for a copy of a former writer's data.

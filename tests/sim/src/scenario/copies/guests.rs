@@ -3,12 +3,8 @@
 
 use super::{Cluster, machine::Machine};
 use std::{collections::BTreeSet, mem, sync::Arc};
-use wharf_cluster::{
-    command::Command,
-    event::Event,
-    ids::{TaskId, Timestamp},
-    state::State,
-};
+use wharf_model::ids::{TaskId, Timestamp};
+use wharf_replicated::{command::Command, event::Event, state::State};
 
 /// Number of ticks in which guests make their first deployment.
 const ARRIVAL_TICKS: u64 = 8;

@@ -6,7 +6,7 @@
 //!    has forced other data. After a fault, it may lack those that no other copy has.
 
 use super::find_time;
-use wharf_cluster::model::Failover;
+use wharf_model::Failover;
 
 /// Set of writes. Bit N stands for the write of tick 2N. In the rare run with more than 256 ticks, the rules
 /// go on for the earlier writes.

@@ -3,11 +3,13 @@
 use super::{VOLUMES, disk::Disk, find_time, unit::Unit};
 use crate::program::Program;
 use std::{collections::BTreeMap, sync::Arc};
-use wharf_cluster::{
-    command::{Command, TaskReport},
+use wharf_leader::standby::{Planner, is_home, stays_plain};
+use wharf_model::{
+    DeletedVolumeReport, DesiredState, Exit, NodeDescription, Platform, Task, TaskState,
     ids::{NodeId, TaskId, Timestamp},
-    model::{DeletedVolumeReport, DesiredState, Exit, NodeDescription, Platform, Task, TaskState},
-    standby::{Planner, is_home, stays_plain},
+};
+use wharf_replicated::{
+    command::{Command, TaskReport},
     state::State,
 };
 

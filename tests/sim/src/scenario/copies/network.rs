@@ -9,12 +9,12 @@ use super::{
 };
 use anyhow::{Context, Result, ensure};
 use std::mem;
-use wharf_cluster::{
+use wharf_leader::standby::{self, Planner, is_home, judge_leftover, list_safe_ancestors};
+use wharf_model::{
+    fencing::grants_lease,
     ids::{NodeId, Timestamp},
-    model::fencing::grants_lease,
-    standby::{self, Planner, is_home, judge_leftover, list_safe_ancestors},
-    state::State,
 };
+use wharf_replicated::state::State;
 use wharf_standby::{Arrival, Fact, Order, RoundBase, Step, Writer, name_round};
 
 /// Returns the leader's order for `node`.

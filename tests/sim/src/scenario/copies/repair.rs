@@ -2,10 +2,8 @@
 
 use super::{Cluster, NODES, TICK, VOLUMES, steps::Step};
 use crate::checks::Check;
-use wharf_cluster::{
-    command::Command,
-    model::{Availability, CopyRole, StandbyPhase},
-};
+use wharf_model::{Availability, CopyRole, StandbyPhase};
+use wharf_replicated::command::Command;
 
 /// Number of ticks for which a person waits before each attempt to help. It suffices for a takeover.
 const PATIENCE: u64 = 14;

@@ -2,13 +2,13 @@
 
 use super::{Cluster, Leader, NODE_TIMEOUT, VOLUMES, disk::Disk, ledger::Writes, machine::Machine};
 use std::sync::Arc;
-use wharf_cluster::{
-    command::Command,
+use wharf_model::{
+    Availability, CopyRole, DeletionOrder, Mode, Mount, MountKind, RestartCondition, Run, ServiceSpec,
+    StackSpec, StandbyPolicy, VolumeSpec,
     ids::{Millis, NodeId},
-    model::{
-        Availability, CopyRole, DeletionOrder, Mode, Mount, MountKind, RestartCondition, Run, ServiceSpec,
-        StackSpec, StandbyPolicy, VolumeSpec,
-    },
+};
+use wharf_replicated::{
+    command::Command,
     state::{RecoveryController, Reply},
 };
 

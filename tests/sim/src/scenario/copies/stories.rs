@@ -4,7 +4,7 @@
 
 use super::{Cluster, Guests, NODES, STORY_KINDS, VOLUMES, steps::Step};
 use crate::rng::Rng;
-use wharf_cluster::model::{Availability, CopyRole};
+use wharf_model::{Availability, CopyRole};
 
 /// Number of the stories of a run.
 const STORIES: usize = 2;

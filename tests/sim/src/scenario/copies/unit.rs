@@ -4,9 +4,9 @@
 use super::disk::Disk;
 use anyhow::Result;
 use std::{sync::Arc, time::Duration};
-use wharf_cluster::{
+use wharf_model::{
+    VolumeCopy,
     ids::{TaskId, Timestamp},
-    model::VolumeCopy,
 };
 use wharf_standby::{
     Clocks, Fact, Lineage, Observed, Pass, Record, Removal, Status, Step, StoreState, Write,

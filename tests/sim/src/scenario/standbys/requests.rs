@@ -4,11 +4,8 @@
 
 use super::{CALM_TIME, FAULT_TIME, NODES, Run, Switches, VOLUME};
 use crate::checks::{Checked, Violation};
-use wharf_cluster::{
-    command::Command,
-    level::Level,
-    model::{NodeDescription, Volume},
-};
+use wharf_model::{NodeDescription, Volume, level::Level};
+use wharf_replicated::command::Command;
 
 const CONTROLLER_ADDRESS: &str = "192.0.2.1";
 /// Time between two changes of the controller's machine, in milliseconds.

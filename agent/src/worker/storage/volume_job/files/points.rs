@@ -6,8 +6,8 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use wharf_cluster::model::DataId;
 use wharf_files::if_exists;
+use wharf_model::DataId;
 use wharf_proto::v1::{EstimatePoint, PointEstimate, PointReturn, StoredPoint, VolumeReply};
 
 use super::{JobFiles, can_clone, no_copy_error};

@@ -18,10 +18,8 @@ use hickory_resolver::proto::{
 
 use super::{UpdateKey, Zone, ask, create_text, parse_name};
 use crate::features::proxy::dns::MARK_PREFIX;
-use wharf_cluster::{
-    model::DnsApi,
-    routing::addresses::{FoundRecords, RecordPlan},
-};
+use wharf_leader::routing::addresses::{FoundRecords, RecordPlan};
+use wharf_model::DnsApi;
 
 /// Reads the addresses of a name, and changes them as `decide` says, in one update.
 pub(in crate::features::proxy::dns) async fn change_addresses(

@@ -1,11 +1,7 @@
 //! Standalone containers, whose names change and which publish their ports only while they run.
 
 use super::*;
-use wharf_cluster::{
-    ids::ServiceId,
-    level::Level,
-    model::{Lifecycle, Mode, Port, PortMode, Run},
-};
+use wharf_model::{Lifecycle, Mode, Port, PortMode, Run, ids::ServiceId, level::Level};
 
 /// Creates a container that publishes port 8080 on all nodes, and returns it with its task. A standalone
 /// container is a service with one task, a `run` and a `lifecycle`.

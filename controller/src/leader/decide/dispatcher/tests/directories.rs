@@ -2,10 +2,7 @@
 
 use super::*;
 use crate::base::test_commands::apply_shop;
-use wharf_cluster::{
-    level::Level,
-    model::{Mount, MountKind, Submounts},
-};
+use wharf_model::{Mount, MountKind, Submounts, level::Level};
 use wharf_proto::v1::{UsedDirectories, UsedDirectory};
 
 #[test]

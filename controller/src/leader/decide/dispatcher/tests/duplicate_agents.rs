@@ -6,7 +6,7 @@
 //! status mentions a refused agent for 180 s.
 
 use super::*;
-use wharf_cluster::level::Level;
+use wharf_model::level::Level;
 
 /// Returns a cluster with a node whose agent is process `a`, and another node.
 fn start_cluster() -> (TestCluster, NodeId, NodeId) {

@@ -1,7 +1,7 @@
 //! Endpoints of tasks whose nodes were declared down although the tasks still run.
 
-use wharf_cluster::command::NewTask;
-use wharf_cluster::model::DesiredState;
+use wharf_model::DesiredState;
+use wharf_replicated::command::NewTask;
 
 use super::networks::{find_network_update, report_state, start_cluster, start_task};
 use super::*;

@@ -1,7 +1,7 @@
 //! Tests which nodes may have the floating address.
 
 use super::*;
-use wharf_cluster::model::{Availability, ProxyRecord, ProxySettings};
+use wharf_model::{Availability, ProxyRecord, ProxySettings};
 
 const ADDRESS: &str = "192.168.1.50";
 

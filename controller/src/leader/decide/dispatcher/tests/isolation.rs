@@ -2,11 +2,8 @@
 
 use super::networks::find_network_update;
 use super::*;
-use wharf_cluster::{
-    level::Level,
-    model::{ContainerSpec, NetworkMode},
-    state::{OUTSIDE_LABEL, RecoveryController},
-};
+use wharf_model::{ContainerSpec, NetworkMode, level::Level};
+use wharf_replicated::state::{OUTSIDE_LABEL, RecoveryController};
 
 /// Returns the allowed addresses in a node's next update, or `None` if it is not isolated.
 fn read_isolation(cluster: &mut TestCluster, node: NodeId) -> Option<String> {

@@ -6,10 +6,8 @@ use crate::leader::decide::{
     Orchestrator,
     dispatcher::fixture::{Fixture, report},
 };
-use wharf_cluster::{
-    command::Command,
-    model::{RolloutState, TaskState},
-};
+use wharf_model::{RolloutState, TaskState};
+use wharf_replicated::command::Command;
 
 #[test]
 fn an_update_does_not_complete_while_a_node_is_silent_since_before_the_end_of_monitor() {

@@ -1,14 +1,12 @@
 //! Network updates, and tasks that stop only when no node sends to them any more.
 
 use super::{super::networks::NetworkItem, *};
-use wharf_cluster::{
-    command::NewTask,
+use wharf_model::{
+    Canary, DesiredState, Mode, Mount, MountKind, NetworkSpec, NetworkUse, Port, PortMode, StackSpec,
     level::Level,
-    model::{
-        Canary, DesiredState, Mode, Mount, MountKind, NetworkSpec, NetworkUse, Port, PortMode, StackSpec,
-    },
 };
 use wharf_proto::v1::{NetworkNews, NetworkNewsFollowed};
+use wharf_replicated::command::NewTask;
 
 /// Returns a cluster with `nodes` nodes and a service in a network.
 pub(super) fn start_cluster(nodes: usize) -> (TestCluster, Vec<NodeId>) {
@@ -367,12 +365,11 @@ fn ingress_ports_are_sent_to_all_nodes() {
 
 #[test]
 fn limited_ports_are_sent_in_fields_of_their_own() {
-    use wharf_cluster::model::{AllowedSources, SourceRule};
+    use wharf_model::{AllowedSources, SourceRule};
     let (mut cluster, nodes) = TestCluster::new(1);
     cluster.execute(Command::RaiseLevel { to: Level::NEWEST });
-    let description =
-        wharf_cluster::model::NodeDescription::clone(&cluster.state.node(nodes[0]).unwrap().description);
-    let description = wharf_cluster::model::NodeDescription { limits_sources: true, ..description };
+    let description = wharf_model::NodeDescription::clone(&cluster.state.node(nodes[0]).unwrap().description);
+    let description = wharf_model::NodeDescription { limits_sources: true, ..description };
     cluster.execute(Command::DescribeNode { node: nodes[0], description });
     let rule = SourceRule::new(SourceRule::ALL_PORTS, ["10.0.0.0/8".parse().unwrap()].into());
     cluster.take_messages(nodes[0]);
@@ -438,7 +435,7 @@ fn a_task_that_joins_a_network_is_announced_after_its_agent_reports_the_address(
     };
     assert_eq!(networks(difference), ["lab", "shop_back"]);
     // Other nodes are not informed of the task in this network before its agent has reported the address.
-    let own_subnet = lab.own.parse::<wharf_cluster::model::Subnet>().unwrap();
+    let own_subnet = lab.own.parse::<wharf_model::Subnet>().unwrap();
     let back = cluster.state.network("shop_back").unwrap();
     let addresses = [
         (back.vni, cluster.state.task(task).unwrap().status.addresses[0].1.to_string()),

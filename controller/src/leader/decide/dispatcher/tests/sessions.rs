@@ -2,7 +2,7 @@
 //! their reports are acknowledged, and which agents get no session.
 
 use super::*;
-use wharf_cluster::model::TaskState;
+use wharf_model::TaskState;
 use wharf_proto::v1::{OpenStream, ReportsTaken};
 
 fn list_kinds(messages: &[Message]) -> Vec<&'static str> {
@@ -202,7 +202,7 @@ fn a_changed_description_is_recorded() {
 #[test]
 fn a_new_leader_answers_before_the_assignment_and_proposes_no_known_reports() {
     let (mut cluster, nodes) = TestCluster::new(1);
-    cluster.execute(Command::RaiseLevel { to: wharf_cluster::level::Level::NEWEST });
+    cluster.execute(Command::RaiseLevel { to: wharf_model::level::Level::NEWEST });
     let task = cluster.place(nodes[0]);
     cluster.report(nodes[0], 1, task, "running");
     cluster.apply_proposals();

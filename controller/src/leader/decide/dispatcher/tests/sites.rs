@@ -2,7 +2,7 @@
 
 use super::networks::{apply_stack, find_network_update, start_cluster};
 use super::*;
-use wharf_cluster::{level::Level, model::NetworkSpec};
+use wharf_model::{NetworkSpec, level::Level};
 
 /// Sets the address of a node, and the address of its router.
 fn set_addresses(cluster: &mut TestCluster, node: NodeId, address: &str, router: &str) {

@@ -2,11 +2,9 @@
 //! `replace_leader` takes the Raft term of the new leader.
 
 use super::*;
-use wharf_cluster::{
-    model::{Mount, MountKind, PluginScope, StackSpec, VolumeSpec},
-    state::RecoveryController,
-};
+use wharf_model::{Mount, MountKind, PluginScope, StackSpec, VolumeSpec};
 use wharf_proto::v1::{VolumesHeld, VolumesRemoved};
+use wharf_replicated::state::RecoveryController;
 
 fn create_volume_report(names: &[&str]) -> VolumesHeld {
     VolumesHeld { names: names.iter().map(ToString::to_string).collect(), ..VolumesHeld::default() }
@@ -132,7 +130,7 @@ fn a_new_leader_releases_the_volumes_that_the_previous_one_has_held() {
 
 #[test]
 fn a_new_leader_keeps_the_hold_of_an_unfinished_restore() {
-    use wharf_cluster::model::{UnfinishedRestore, UnfinishedWork};
+    use wharf_model::{UnfinishedRestore, UnfinishedWork};
     let (mut cluster, nodes) = TestCluster::new(2);
     let name = "shop_data".to_owned();
     cluster.execute(Command::UseVolume { name: name.clone(), node: nodes[0] });

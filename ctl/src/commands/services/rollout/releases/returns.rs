@@ -11,8 +11,8 @@ use crate::{
     prompts::confirm,
     steps::follow::{self, Scope, StateBeforeChange},
 };
-use wharf_cluster::diff::Disclosure;
 use wharf_proto::v1::{DataReturn, PlanUndoRequest, UndoRolloutRequest};
+use wharf_replicated::diff::Disclosure;
 
 /// Shows the plan for the return, asks, and makes that change. `name` is the argument of the command. Returns
 /// what to wait for.

@@ -17,11 +17,11 @@ use std::{
 };
 use tokio::time::timeout;
 use wharf_client::rollout::describe_reason;
-use wharf_cluster::diff::Disclosure;
 use wharf_proto::{
     display::{describe_kept, find_verdict},
     v1::{PlanUndoRequest, Release, UndoPlan, UndoRolloutRequest},
 };
+use wharf_replicated::diff::Disclosure;
 use wharf_units::CommandLine;
 
 /// Timeout of the request for the releases after a failure.

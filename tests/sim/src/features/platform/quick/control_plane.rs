@@ -7,7 +7,7 @@ use crate::{
     time::{MILLI, Micros, SECOND},
 };
 use std::mem;
-use wharf_cluster::ids::Timestamp;
+use wharf_model::ids::Timestamp;
 
 impl QuickCluster {
     /// Creates a cluster without nodes. The caller registers them, and sends their reports as requests.

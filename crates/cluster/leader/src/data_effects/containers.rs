@@ -1,0 +1,182 @@
+//! Finds the damage that a single container would do to the data of a database.
+//!
+//! Most containers that mount such data are tools, such as a dump or a shell. And nothing tells an own build
+//! from a ready-made application here. So only the servers of well-known databases count.
+
+use super::{DataEffect, EffectKind, earlier_images::compare_versions};
+use std::cmp::Ordering;
+use wharf_model::{
+    ContainerSpec, DataId, DataMount, DesiredState, RUN_STACK, Service, ServiceName, ServiceSpec, Slot, Task,
+    find_program, ids::NodeId,
+};
+use wharf_replicated::{
+    access::Refusal,
+    command::Command,
+    databases::{find_major_upgrade, runs_database_server},
+    event::Event,
+    handlers::derive_events,
+    state::State,
+};
+
+/// Label with the value `true` by which a container accepts its effects. Docker's clients have no option for
+/// that.
+pub const ACCEPT_LOSS_LABEL: &str = "wharf.accept-loss";
+
+/// Labels that Docker Compose gives to a container and to its successor alike.
+const COMPOSE_LABELS: [&str; 4] = [
+    "com.docker.compose.project",
+    "com.docker.compose.service",
+    "com.docker.compose.container-number",
+    "com.docker.compose.oneoff",
+];
+
+/// Returns the effects of a new container that need consent. `node` is `None` if the scheduler chooses it.
+#[must_use]
+pub fn list_container_effects(
+    state: &State,
+    name: &str,
+    spec: &ServiceSpec,
+    node: Option<NodeId>,
+) -> Vec<DataEffect> {
+    let container = &spec.template.container;
+    if !runs_database_server(container) || accepts_loss(spec) {
+        return Vec::new();
+    }
+    let service = ServiceName::new(RUN_STACK, name);
+    let mounts = state.list_data_mounts(&service, container, Slot::Replica(1));
+    let find_effect = |mount: &DataMount| {
+        let server = Server { state, container, data: &mount.data, subpath: mount.subpath.as_deref(), node };
+        let twin = state.services().find(|other| server.is_twin(other));
+        let kind = match twin {
+            Some(other) => EffectKind::AnotherWriter { other: other.name.clone() },
+            None => server.find_conversion(&mount.target)?,
+        };
+        Some(DataEffect { is_shown_by_file: false, ..DataEffect::new(&service, &mount.data, kind) })
+    };
+    mounts.iter().filter(|mount| mount.is_writable).filter_map(find_effect).collect()
+}
+
+fn accepts_loss(spec: &ServiceSpec) -> bool {
+    let labels = [&spec.labels, &spec.template.container.labels];
+    labels.iter().any(|labels| labels.get(ACCEPT_LOSS_LABEL).is_some_and(|value| value == "true"))
+}
+
+/// Checks that no stopped service which a command starts becomes the second server of a database.
+///
+/// # Errors
+/// If a single container runs the same server on its data.
+pub fn check_started_databases(state: &State, command: &Command) -> Result<(), Refusal> {
+    let stacks = command.find_impact().list_stacks();
+    if stacks.into_iter().all(|stack| state.list_stopped_services(stack).next().is_none()) {
+        return Ok(());
+    }
+    let events = derive_events(state, command).unwrap_or_default();
+    let after = state.with_events(&events);
+    for event in &events {
+        if let Event::ServiceSwitched { id, stop: None } = event
+            && let Some(service) = after.service(*id)
+            && let Some(data) = find_taken_data(&after, service)
+        {
+            return Err(Refusal::new(format!(
+                "{} cannot start, because a single container runs the same database on {data}, and two \
+                 servers would damage it; stop that container first",
+                service.name
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Returns a volume of a service on which a single container runs the same database server.
+fn find_taken_data(state: &State, service: &Service) -> Option<DataId> {
+    let mounts = state.list_data_mounts(&service.name, &service.spec.template.container, Slot::Replica(1));
+    let mut written = mounts.into_iter().filter(|mount| mount.is_writable).map(|mount| mount.data);
+    written.find(|data| find_twin_container(state, service, data).is_some())
+}
+
+/// Returns a single container that runs the same database server as `service` would, on the volume `data`.
+pub(super) fn find_twin_container(state: &State, service: &Service, data: &DataId) -> Option<ServiceName> {
+    let container = &service.spec.template.container;
+    // The service may get its own directory of this name on another node.
+    if !runs_database_server(container) || matches!(data, DataId::Path(_)) {
+        return None;
+    }
+    let mounts = state.list_data_mounts(&service.name, container, Slot::Replica(1));
+    let mount = mounts.iter().find(|mount| mount.data == *data)?;
+    let server = Server { state, container, data, subpath: mount.subpath.as_deref(), node: None };
+    let mut others = state.services_of(RUN_STACK).filter(|other| other.id != service.id);
+    others.find(|other| server.is_twin(other) && !accepts_loss(&other.spec)).map(|other| other.name.clone())
+}
+
+/// Server of a database that is about to get some data.
+struct Server<'a> {
+    state: &'a State,
+    container: &'a ContainerSpec,
+    data: &'a DataId,
+    subpath: Option<&'a str>,
+    node: Option<NodeId>,
+}
+
+impl Server<'_> {
+    /// Returns whether `other` runs the same server on the same files.
+    fn is_twin(&self, other: &Service) -> bool {
+        let container = &other.spec.template.container;
+        let has_same_files = |task: &Task| {
+            let mounts = self.state.list_data_mounts(&other.name, container, task.slot);
+            let is_same = |mount: &DataMount| {
+                mount.is_writable && mount.data == *self.data && mount.subpath.as_deref() == self.subpath
+            };
+            task.node.is_some_and(|node| self.has_files_of(node)) && mounts.iter().any(is_same)
+        };
+        self.is_same_program(container.get_image_name())
+            && runs_database_server(container)
+            && !other.removing
+            && !self.replaces(container)
+            && self.state.tasks_of(other.id).any(|task| is_serving(task) && has_same_files(task))
+    }
+
+    /// Returns the effect of an earlier version, or of a higher major one, than has last had the data.
+    fn find_conversion(&self, target: &str) -> Option<EffectKind> {
+        if !self.state.may_be_written(self.data) {
+            return None;
+        }
+        let last = self.state.find_data(self.data)?.list_writers().iter().rfind(|writer| {
+            self.is_same_program(&writer.image)
+                && *writer.target == *target
+                && writer.subpath.as_deref() == self.subpath
+                && self.has_files_of(writer.node)
+        })?;
+        let image = self.container.get_image_name();
+        if compare_versions(image, &last.image) == Some(Ordering::Less) {
+            return Some(EffectKind::AnotherImage { before: last.image.clone(), after: image.into() });
+        }
+        find_major_upgrade([(&*last.image, ""), (image, "")]).map(EffectKind::MajorVersion)
+    }
+
+    fn is_same_program(&self, image: &str) -> bool {
+        find_program(image) == find_program(self.container.get_image_name())
+    }
+
+    /// Returns whether the server finds what a task on `node` has in the data.
+    fn has_files_of(&self, node: NodeId) -> bool {
+        let is_shared = matches!(self.data, DataId::Volume(name)
+            if self.state.volume(name).is_some_and(|volume| volume.is_shared()));
+        is_shared || self.node.is_none_or(|own| own == node)
+    }
+
+    /// Returns whether Docker Compose recreates `other`. It stops that container only after it has created
+    /// the new one.
+    fn replaces(&self, other: &ContainerSpec) -> bool {
+        COMPOSE_LABELS.into_iter().all(|label| {
+            self.container.labels.get(label).is_some_and(|value| other.labels.get(label) == Some(value))
+        })
+    }
+}
+
+/// Returns whether the program of a task runs, or starts without a request of a user.
+#[must_use]
+pub fn is_serving(task: &Task) -> bool {
+    task.desired <= DesiredState::Running
+        && !task.is_final()
+        && task.status.container.as_ref().is_none_or(|container| container.phase.is_active())
+}
