@@ -128,8 +128,9 @@ fn each_message_advises_commands_and_options_that_exist() {
     assert_eq!(find_unknown_word(&root, "volume delete data"), Some("delete"));
     assert_eq!(find_unknown_word(&root, "volume rm data --to a1"), Some("--to"));
     let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let sources = ["agent", "controller", "crates/cluster", "crates/clients/machines", "ctl"]
+    let sources = ["agent", "controller", "crates/clients/machines", "ctl"]
         .into_iter()
+        .chain(["crates/cluster/model", "crates/cluster/replicated", "crates/cluster/leader"])
         .flat_map(|name| read_sources(&workspace.join(name).join("src")));
     let (mut count, mut faults) = (0, Vec::new());
     for source in sources {

@@ -13,8 +13,16 @@ use std::{
 };
 
 /// Crates that must have a diagram.
-const LAYERED_CRATES: [&str; 6] =
-    ["wharf-agent", "wharf-cluster", "wharf-controller", "wharf-ctl", "wharf-ctl-base", "wharf-machines"];
+const LAYERED_CRATES: [&str; 8] = [
+    "wharf-agent",
+    "wharf-leader",
+    "wharf-model",
+    "wharf-replicated",
+    "wharf-controller",
+    "wharf-ctl",
+    "wharf-ctl-base",
+    "wharf-machines",
+];
 /// Modules without a diagram whose children must not import each other in a cycle: sources and path.
 const ACYCLIC_MODULES: [(&str, &str); 8] = [
     ("agent/src", "network"),
