@@ -49,9 +49,6 @@ use tonic::{body::Body, codegen::http};
 
 pub use cause::{attach_advice, missing_error};
 pub use convert::Invalid;
-/// Data model that messages are converted to, for crates that depend on this crate, but not on
-/// `wharf-model`.
-pub use wharf_cluster as cluster;
 
 /// Connection to the gRPC services of a controller. `Transport::new` wraps a channel of tonic, or any service
 /// around one.

@@ -12,7 +12,7 @@ use wharf_codec::{
     backup::{BackupWriter, Header},
     encode_snapshot,
 };
-use wharf_proto::cluster::state::State;
+use wharf_replicated::state::State;
 
 /// Returns a valid backup with an empty state at this index of the log. Its header has a number of nodes,
 /// which commands print.

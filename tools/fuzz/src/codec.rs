@@ -5,10 +5,9 @@ use std::io::{Cursor, Read};
 
 use wharf_codec::backup::Backup;
 use wharf_codec::{decode_command, decode_snapshot, encode_command, encode_snapshot};
-use wharf_proto::cluster::{
+use wharf_model::{ids::Timestamp, level::Level};
+use wharf_replicated::{
     command::{Command, Envelope},
-    ids::Timestamp,
-    level::Level,
     state::State,
 };
 

@@ -5,11 +5,13 @@ use std::fmt::Debug;
 
 use prost::Message;
 use wharf_build::wire::Decoder;
-use wharf_proto::cluster::command::Command;
-use wharf_proto::cluster::ids::{NodeId, TaskId};
-use wharf_proto::cluster::level::Level;
-use wharf_proto::cluster::model::{NodeDescription, ServiceSpec, StackSpec, TaskTemplate};
+use wharf_model::{
+    NodeDescription, ServiceSpec, StackSpec, TaskTemplate,
+    ids::{NodeId, TaskId},
+    level::Level,
+};
 use wharf_proto::{Invalid, interact, network_packing, v1};
+use wharf_replicated::command::Command;
 
 /// Decodes and validates the message. An accepted message must stay the same when it is converted back and
 /// validated again.

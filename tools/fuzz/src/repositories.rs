@@ -1,7 +1,7 @@
 //! Fuzz target for the addresses of Git repositories, and for the lists of references that their servers
 //! send.
 
-use wharf_proto::cluster::sources::{Listing, Remote};
+use wharf_leader::sources::{Listing, Remote};
 
 /// Parses the first line as an address, the second as the address of a submodule, and all as a list. `git`
 /// must get the address that was checked, and nothing that it could take for an option.

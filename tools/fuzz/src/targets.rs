@@ -1,7 +1,7 @@
 //! Fuzz target for the URLs of targets of messages, and for the responses of their servers.
 
+use wharf_model::ids::Timestamp;
 use wharf_notify::{Endpoint, Response, Transport, check_response, create_test_message};
-use wharf_proto::cluster::ids::Timestamp;
 
 /// Parses the text as a URL. Its requests must go to the server that permits are checked for, and no header
 /// may have a second line.

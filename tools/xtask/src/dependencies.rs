@@ -50,7 +50,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ),
     // `testkit` is only for tests: other crates may use it as a dev-dependency.
     ("testkit", "controller"),
-    ("fuzz", "build codec compose engine identity image model notify proto proxy routes"),
+    ("fuzz", "build codec compose engine identity image leader model notify proto proxy replicated routes"),
     // The tests on clusters use no library of a program, so that a change of a program does not compile them
     // again.
     ("tests", "client identity problems proto"),
