@@ -255,7 +255,7 @@ fn pasted_advice_names_the_chosen_context() {
     });
     let applied =
         read(&cluster, &format!("apply --yes --detach -f {}", write_stack(&cluster, &services, "")));
-    assert_advised(&applied, &["job", "start", "odd/job", "FILE=VALUE"]);
+    assert_advised(&applied, &["get", "tasks", "--stack", "odd", "-w"]);
     assert_advised(&read(&cluster, "job start odd/job"), &["job", "start", "odd/job", "FILE=VALUE"]);
 
     let failing = json!({"name": "odd", "services": {"app": {"image": image, "restart": "always", "command": ["false"]}}});
