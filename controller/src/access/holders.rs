@@ -10,10 +10,7 @@ use ring::digest::{SHA256, digest};
 use tonic::Status;
 
 use crate::{
-    access::{
-        audit::{self, AuditQueue},
-        gate::Caller,
-    },
+    access::{audit::AuditQueue, gate::Caller},
     base::clock,
     core::Core,
 };

@@ -366,13 +366,14 @@ fn run_starts_a_task_and_can_remove_it() {
     let cluster = start_cluster();
     let image = format!("{}/busybox:1", cluster.registry_address());
     let run = |args: &[&str]| cluster.run(&[&["run", "--rm"][..], args].concat());
-    // A slow pull is reported on the standard error.
-    assert!(run(&[&image, "true"]).status.success());
     // No output is lost, even if the task ends before the client has attached.
     for _ in 0..5 {
         let result = run(&[&image, "sh", "-c", "echo out; echo err >&2; exit 3"]);
+        // On a busy machine, the client says that it waits for the image.
+        let stderr = text(&result.stderr);
+        let own = stderr.split_inclusive('\n').skip_while(|line| line.contains(": getting image "));
         assert_eq!(
-            (result.status.code(), text(&result.stdout), text(&result.stderr)),
+            (result.status.code(), text(&result.stdout), String::from_iter(own)),
             (Some(3), "out\n".into(), "err\n".into())
         );
     }

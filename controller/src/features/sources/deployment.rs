@@ -224,7 +224,7 @@ impl Attempt<'_> {
         };
         let delegation = Delegation { enclose: Some(Box::new(enclose)), ..self.create_delegation(commit) };
         Ok(create_client(core, &source.author, delegation)
-            .apply_stack_with(spec, plan.version, accepts_loss)
+            .apply_stack_with(spec, plan.version, deployment.accepts_loss)
             .await?)
     }
 
