@@ -107,7 +107,7 @@ impl StagedProject {
         check_name("name", &spec.name)?;
         check_project(&project)?;
         let stack = spec.name.clone();
-        let mut staged = StagedProject { stack: stack.clone(), ..StagedProject::default() };
+        let staged = StagedProject { stack: stack.clone(), ..StagedProject::default() };
         let key = match requester.vault.key_for_new_data(state) {
             Ok(key) => key,
             // A cluster that has lost its encryption key can still apply stacks without relative mounts, but
