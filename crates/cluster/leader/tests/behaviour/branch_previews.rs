@@ -67,7 +67,7 @@ fn create_spec(name: &str, web: ServiceSpec) -> StackSpec {
 /// Takes the files of a branch to its stack, as the leader does.
 fn deploy(world: &mut World, mut spec: StackSpec) -> Result<(), String> {
     let source = read_source(world);
-    let rights = Rights::of_source(&world.state, source, PREVIEW);
+    let rights = Rights::of_source(&world.state, &source, PREVIEW);
     adapt_for_preview("shop", &mut spec).map_err(|obstacle| obstacle.0)?;
     separate_networks(&world.state, &mut spec);
     for service in spec.services.values_mut() {
