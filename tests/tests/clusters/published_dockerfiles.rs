@@ -8,9 +8,9 @@ use std::{
 };
 use wharf_tests::{Cluster, Options, busybox_rootfs};
 
-/// Dockerfiles in `crates/containers/build/tests/corpus`, each with the output of its image. The output is empty for
-/// images without a shell, which are only built. One Dockerfile is missing here, because it downloads files
-/// from the internet.
+/// Dockerfiles in `crates/containers/build/tests/corpus`, each with the output of its image. The output is
+/// empty for images without a shell, which are only built. One Dockerfile is missing here, because it
+/// downloads files from the internet.
 const DOCKERFILES: [(&str, &str); 28] = [
     ("caddy", "served"),
     ("django", "entrypoint"),

@@ -119,8 +119,8 @@ impl VolumeMover {
         }
     }
 
-    /// Completes a move that the state has already. The first attempt of the request may still work on it, and
-    /// two copies would disturb each other.
+    /// Completes a move that the state has already. The first attempt of the request may still work on it,
+    /// and two copies would disturb each other.
     async fn resume(&self, moving: VolumeMove) -> Result<(), Status> {
         let on_wait = |note| self.client.send_note(note);
         let _guard = self

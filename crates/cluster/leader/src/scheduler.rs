@@ -1,8 +1,8 @@
 //! Chooses nodes for tasks, and explains why some tasks have none.
 //!
 //! [`schedule`] handles all tasks of the same service and template version together, as a group: it filters
-//! the nodes once by [`wharf_replicated::feasibility`], then distributes the tasks and updates the load of each node.
-//! The leader proposes the resulting [`Decisions`].
+//! the nodes once by [`wharf_replicated::feasibility`], then distributes the tasks and updates the load of
+//! each node. The leader proposes the resulting [`Decisions`].
 //!
 //! * `order`: chooses the order of the groups
 //! * `group`: places the tasks of one group; `node_queue`: its suitable nodes, the best first;

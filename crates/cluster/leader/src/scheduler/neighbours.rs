@@ -1,5 +1,6 @@
-//! The scheduler's part of affinities. [`wharf_replicated::feasibility`] rejects nodes that break a required affinity.
-//! This module lets services take turns, so that those that must be far from each other all get a node.
+//! The scheduler's part of affinities. [`wharf_replicated::feasibility`] rejects nodes that break a required
+//! affinity. This module lets services take turns, so that those that must be far from each other all get a
+//! node.
 
 use super::group::Group;
 use wharf_model::Distance;

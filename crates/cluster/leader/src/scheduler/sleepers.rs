@@ -1,9 +1,9 @@
 //! Reserves capacity for sleeping services, that is, services that autoscaling has reduced to zero tasks.
 //!
 //! If only one node can run such a service, other tasks must not fill that node, or the service could not
-//! wake. So the scheduler adds an imaginary task to the node's load ([`wharf_replicated::sleep`] finds these). The
-//! reservation is released for the service itself, and for tasks with a higher priority that fit nowhere
-//! else.
+//! wake. So the scheduler adds an imaginary task to the node's load ([`wharf_replicated::sleep`] finds
+//! these). The reservation is released for the service itself, and for tasks with a higher priority that fit
+//! nowhere else.
 
 use super::{Decisions, MAX_PLACEMENTS, cluster_view::ClusterView, group::Group};
 use std::sync::Arc;

@@ -1,8 +1,9 @@
 //! Data types for the writable relative bind mounts of a Compose file, such as `./data`.
 //!
 //! The project, that is, the directory of the Compose file, is on the user's machine. So each such path
-//! becomes a *project volume*, which starts with a copy of the project's files. `wharf_replicated::directories`
-//! decides which volumes a stack gets. Identifiers call such a volume a directory.
+//! becomes a *project volume*, which starts with a copy of the project's files.
+//! `wharf_replicated::directories` decides which volumes a stack gets. Identifiers call such a volume a
+//! directory.
 
 use super::{ContainerSpec, MountKind, Service, Volume, is_default};
 use crate::ids::NodeId;

@@ -1,4 +1,5 @@
-//! The label with which admins mark nodes as trusted. `wharf_replicated::trust` decides what only such nodes may do.
+//! The label with which admins mark nodes as trusted. `wharf_replicated::trust` decides what only such nodes
+//! may do.
 
 use std::collections::BTreeMap;
 

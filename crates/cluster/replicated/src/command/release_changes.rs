@@ -1,5 +1,5 @@
-//! Contents of the commands about releases. The leader makes all decisions (see `wharf_leader::releases`), and
-//! these types carry the results.
+//! Contents of the commands about releases. The leader makes all decisions (see `wharf_leader::releases`),
+//! and these types carry the results.
 
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};

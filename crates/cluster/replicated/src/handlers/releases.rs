@@ -1,6 +1,7 @@
 //! Commands about releases, and the release that other commands record when they change a stack.
 //!
-//! These handlers decide nothing. The leader judges releases and plans rollbacks (see `wharf_leader::releases`).
+//! These handlers decide nothing. The leader judges releases and plans rollbacks (see
+//! `wharf_leader::releases`).
 //!
 //! Each command has a function that returns its `Handler` (see `handlers/rules.rs`). The `Rules` give the
 //! feature level that it needs and who may propose it. The final closure derives its events from the state.

@@ -1,6 +1,6 @@
 //! Commands of automatic image updates. The leader asks the registry for newer images of a service, records
-//! its findings in the service's `ImageHistory`, and later installs one. `wharf_leader::image_updates` makes the
-//! decisions.
+//! its findings in the service's `ImageHistory`, and later installs one. `wharf_leader::image_updates` makes
+//! the decisions.
 //!
 //! Each command names the version of the service on which it is based, so a user's change in between wins.
 //!
