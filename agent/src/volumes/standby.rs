@@ -1,6 +1,6 @@
 //! Replicates volumes to a second node, which takes over if the first node is lost
 //! (docs/adr/0049-a-standby-gets-snapshots-of-btrfs.md). The leader's decisions are in
-//! [`wharf_leader::standby`], and a node's in [`wharf_standby`]; this module does the I/O on a node.
+//! `wharf_leader::standby`, and a node's in [`wharf_standby`]; this module does the I/O on a node.
 //!
 //! | term | meaning |
 //! |---|---|

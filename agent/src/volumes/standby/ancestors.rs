@@ -1,5 +1,5 @@
 //! Records from which *rounds* (snapshots for the standby) the data of a volume descends. The rules are
-//! in `wharf_leader::standby`.
+//! in `wharf_standby`.
 //!
 //! ```text
 //! STORE/live/.ancestors-NAME   while the volume is in a unit, so that rounds and promotions take it along

@@ -1,5 +1,5 @@
 //! Renews the lease of a writer at a third node, its *arbiter*, so that the tasks outlive the loss of both
-//! the standby and the leader. This file has both sides; the rules are in `wharf_leader::standby`.
+//! the standby and the leader. This file has both sides; the rules are in `wharf_standby`.
 //!
 //! The writer sends `Ask`, and gets `Done`. An arbiter that refuses closes the link.
 
