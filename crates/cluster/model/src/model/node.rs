@@ -264,7 +264,7 @@ pub struct NodeDescription {
     #[serde(skip_serializing_if = "is_default")]
     pub working_tunnels: Vec<NodeId>,
     /// True if the agent passes the connections of other nodes' proxies from the network `ingress` to tasks
-    /// with the node's network. (Since feature level 10.)
+    /// with the node's network.
     #[serde(skip_serializing_if = "is_default")]
     pub takes_host_routes: bool,
     /// Ports that the machine's firewall admits for nobody, if it rejects by default.
