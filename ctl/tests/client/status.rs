@@ -21,7 +21,8 @@ fn problems_are_printed_with_quoted_commands() {
     If the machine is gone: wharf node rm "$(printf 'a\0331')"
 
 1 problem needs attention"#;
-    assert!(outcome.code == 1 && outcome.err.is_empty() && outcome.out.starts_with(expected), "{outcome:#?}");
+    assert!(outcome.code == 1 && outcome.out.starts_with(expected), "{outcome:#?}");
+    assert!(outcome.err.starts_with("the loss of c1 would stop the cluster"), "{outcome:#?}");
     let list: serde_json::Value = serde_json::from_str(&cluster.run(&["status", "-o", "json"]).out).unwrap();
     assert_eq!(list["problems"][0]["kind"], "node-lost");
 }
