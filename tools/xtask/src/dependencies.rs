@@ -1,6 +1,9 @@
 //! Checks the dependencies between the crates of the workspace.
 
+use crate::sources::{find_rust_files, read};
+use anyhow::Result;
 use cargo_metadata::{DependencyKind, Metadata};
+use std::path::Path;
 
 /// Small crates that depend at most on `units`, and that all may use.
 const FOUNDATIONS: [&str; 4] = ["files", "sops", "tls", "units"];
@@ -109,4 +112,24 @@ pub fn check(metadata: &Metadata) -> Vec<String> {
         }
     }
     problems
+}
+
+/// Returns a message for each check of the simulations that uses the leader's code, or asks for a wait. A
+/// wrong decision could excuse itself there.
+pub fn check_simulations(root: &Path) -> Result<Vec<String>> {
+    let mut files = find_rust_files(&root.join("tests/sim/src/checks"))?;
+    files.push(root.join("tests/sim/src/checks.rs"));
+    files.push(root.join("crates/cluster/leader/tests/behaviour/random/final_state.rs"));
+    let mut problems = Vec::new();
+    for file in files {
+        let source = read(&file)?;
+        for name in
+            ["wharf_leader", "wharf_diagnosis", "wharf_controller", "Wait::", "_task_wait", "_service_wait"]
+        {
+            if source.contains(name) {
+                problems.push(format!("{}: uses {name}; derive the rule from the state", file.display()));
+            }
+        }
+    }
+    Ok(problems)
 }

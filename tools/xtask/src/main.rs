@@ -107,6 +107,7 @@ fn tidy() -> Result<()> {
     let metadata = MetadataCommand::new().no_deps().exec().context("cannot read the workspace")?;
     let root = metadata.workspace_root.as_std_path();
     let mut problems = dependencies::check(&metadata);
+    problems.extend(dependencies::check_simulations(root)?);
     problems.extend(sources::check(&metadata, root)?);
     problems.extend(layers::check(&metadata)?);
     problems.extend(facts::check(root)?);
