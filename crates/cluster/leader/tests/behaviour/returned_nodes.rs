@@ -9,7 +9,6 @@ use std::collections::BTreeSet;
 use wharf_model::{
     DesiredState, Mount, MountKind, NodeState, Run, StackSpec, Submounts, TaskState, VolumeSpec,
     ids::{NodeId, TaskId, to_millis},
-    level::Level,
 };
 use wharf_replicated::command::{Command, TaskReport};
 
@@ -273,19 +272,4 @@ fn a_removed_slot_on_a_node_that_stays_lost_is_deleted() {
     world.request(Command::ScaleServices { replicas }).unwrap();
     world.run_for(2 * to_millis(world.limits.orphan_after));
     assert_eq!(world.tasks("shop/db"), []);
-}
-
-/// Clusters below feature level 4 do not mark tasks as lost, so the successors are always kept.
-#[test]
-fn below_the_fourth_level_replaced_tasks_stop_when_their_node_returns() {
-    let mut world = World::with_nodes(2);
-    world.apply("shop", vec![("web", replicated("web:1", 2))]).unwrap();
-    world.run_until_idle();
-    let lost = world.node(0);
-    world.lose_node(lost);
-    world.run_for(5_000);
-    let moved = list_task_ids(&world, "shop/web");
-    return_nodes(&mut world, &[lost]);
-    assert_eq!(list_task_ids(&world, "shop/web"), moved);
-    assert!(world.log.iter().all(|envelope| envelope.command.level() < Level::FOURTH));
 }

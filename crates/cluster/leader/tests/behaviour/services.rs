@@ -222,7 +222,7 @@ fn the_name_of_a_removed_stack_can_be_reused_at_once() {
 
 #[test]
 fn unplaced_tasks_of_a_removed_service_are_removed() {
-    let mut world = World::new();
+    let mut world = World::at_newest_level(0);
     world.apply("shop", vec![("web", replicated("web:1", 4))]).unwrap();
     world.run_until_idle();
     assert_eq!(&*world.service("shop/web").unplaced[&1], "the cluster has no nodes yet");

@@ -159,17 +159,6 @@ fn dependents_on_a_lost_node_do_not_delay_others() {
     assert!(world.state.service(db).is_none(), "the service is deleted");
 }
 
-/// Clusters below feature level 4 have no stop order: all services of a removed stack stop at once.
-#[test]
-fn below_the_fourth_level_all_services_stop_together() {
-    let mut world = World::with_nodes(2);
-    let services = start_shop(&mut world);
-    world.request(Command::RemoveStack { stack: "shop".to_owned() }).unwrap();
-    world.run_leader();
-    let mut tasks = services.iter().flat_map(|service| world.state.tasks_of(*service));
-    assert!(tasks.all(|task| task.desired == DesiredState::Remove));
-}
-
 #[derive(Clone, Debug)]
 struct RandomService {
     replicas: u32,

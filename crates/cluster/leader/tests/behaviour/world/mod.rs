@@ -67,7 +67,7 @@ impl World {
         }
     }
 
-    /// Returns a cluster of ready nodes at feature level 1.
+    /// Returns a cluster of ready nodes at feature level 1, for tests of upgrades and of replay.
     pub fn with_nodes(count: usize) -> Self {
         let mut world = World::new();
         for _ in 0..count {
