@@ -74,17 +74,26 @@ fn list_remedies_of_rejections(directory: &Path) -> Vec<Vec<String>> {
 
 #[test]
 fn each_remedy_for_the_client_parses() {
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/operation/problems/src");
+    let crates = Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates");
     let constants = [SET_REPOSITORY_COMMAND, ACTIVATE_COMMAND];
     let mut commands: Vec<Vec<String>> =
         constants.iter().map(|line| line.split(' ').map(str::to_owned).collect()).collect();
-    for path in fs::read_dir(&directory).unwrap().map(|entry| entry.unwrap().path()) {
+    let directories = ["operation/problems/src", "operation/diagnosis/src"];
+    for path in directories
+        .iter()
+        .flat_map(|name| fs::read_dir(crates.join(name)).unwrap())
+        .map(|entry| entry.unwrap().path())
+    {
         if path.is_file() && !path.ends_with("tests.rs") {
             let source = fs::read_to_string(path).unwrap();
             commands.extend(list_word_lists(source.split("#[cfg(test)]\nmod tests {").next().unwrap()));
         }
     }
-    let of_rejections = list_remedies_of_rejections(&directory.join("../../cluster/src"));
+    let of_rejections = Vec::from_iter(
+        ["cluster/replicated/src", "cluster/leader/src"]
+            .iter()
+            .flat_map(|name| list_remedies_of_rejections(&crates.join(name))),
+    );
     assert!(of_rejections.len() >= 40, "only {} remedies of rejections were found", of_rejections.len());
     commands.extend(of_rejections);
     commands.retain(|words| !OTHER_PROGRAMS.split(' ').any(|program| program == words[0]));
