@@ -363,6 +363,7 @@ services:
     // A profile of AppArmor requires the seventh feature level of a cluster, and settings such as
     // `privileged` the third.
     let mut without_profile = service.clone();
+    without_profile.lower_to(wharf_model::level::Level::NINTH);
     assert_eq!(without_profile.level(), wharf_model::level::Level::SEVENTH);
     without_profile.template.container.isolation.apparmor = None;
     assert_eq!(without_profile.level(), wharf_model::level::Level::THIRD);
