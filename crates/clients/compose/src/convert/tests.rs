@@ -364,6 +364,7 @@ services:
     // `privileged` the third.
     let mut without_profile = service.clone();
     without_profile.lower_to(wharf_model::level::Level::NINTH);
+    without_profile.rollback_hints = cluster::RollbackHints::default();
     assert_eq!(without_profile.level(), wharf_model::level::Level::SEVENTH);
     without_profile.template.container.isolation.apparmor = None;
     assert_eq!(without_profile.level(), wharf_model::level::Level::THIRD);
