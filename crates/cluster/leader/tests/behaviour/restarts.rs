@@ -199,7 +199,8 @@ fn a_replica_that_also_fails_on_its_second_node_tries_a_third_one() {
 
 #[test]
 fn tasks_of_lost_nodes_are_replaced_despite_the_restart_policy() {
-    for condition in [RestartCondition::None, RestartCondition::OnFailure, RestartCondition::Any] {
+    // With the condition `none`, a program starts at most once (`single_attempts`).
+    for condition in [RestartCondition::OnFailure, RestartCondition::Any] {
         let mut world = start_service(restart_policy(condition, 60_000, Some(0)), "web:1");
         world.run_for(1_000);
         let node = world.running("shop/web")[0].node.unwrap();

@@ -90,8 +90,9 @@ fn tasks_of_a_lost_node_move_and_surplus_tasks_stop_after_its_return() {
 
     world.return_node(lost);
     world.run_until_idle();
-    // Only the task of the global service remains, because the successors of the others run already.
-    assert_eq!(world.agents[&lost].tasks.len(), 1);
+    // The returned tasks are spread better than their successors.
+    assert_eq!(count_tasks_per_node(&world, "shop/web"), [2, 2, 2]);
+    assert_eq!(world.agents[&lost].tasks.len(), 3);
     assert_eq!(world.running("shop/web").len(), 6);
     assert_eq!(world.running("shop/agent").len(), 3);
 }

@@ -9,7 +9,7 @@ use wharf_leader::{
     orchestrator::{Scope, reconcile},
     scheduler::schedule,
 };
-use wharf_model::{Availability, NodeState, PortMode, Service, ServiceSpec};
+use wharf_model::{Availability, NodeState, PortMode, Service, ServiceName, ServiceSpec};
 use wharf_replicated::{command::Command, state::State};
 
 /// Number of times that users change services. Lifting one cause can reveal another.
@@ -93,7 +93,7 @@ fn lacks_node(service: &Service) -> bool {
     service.unplaced.keys().any(|version| !service.waits.contains(version))
 }
 
-/// Drops the first kind of settings that can keep a task from every node.
+/// Drops the first kind of settings that name a missing service, or can keep a task from every node.
 fn change_stack(state: &State) -> Option<Command> {
     let apply = |change: &dyn Fn(&Service, &mut ServiceSpec)| {
         let mut services = BTreeMap::new();
@@ -113,8 +113,10 @@ fn change_stack(state: &State) -> Option<Command> {
         if is_any_unplaced {
             spec.template.placement.affinities.clear();
         }
+        let exists = |name: &str| state.service_named(&ServiceName::new("shop", name)).is_some();
+        spec.depends_on.retain(|name, _| exists(name));
         // The owner of the namespaces may have fewer replicas.
-        if !service.unplaced.is_empty() {
+        if !service.unplaced.is_empty() || !exists("web") {
             spec.template.container.shared_namespaces.ipc = None;
         }
     };
