@@ -138,8 +138,9 @@ fn attach(Situation { record, status, .. }: Situation<'_>, contained: &[String])
     }
     let existing = select(&missing, |name| writer.existing_volumes.contains(name));
     let mut work = Vec::from_iter(existing.into_iter().map(DiskStep::RequireDirectory));
-    // The leader expects no data of these volumes, so a person has accepted the loss of a former store.
-    work.extend(missing.iter().cloned().map(DiskStep::LeaveLostStore));
+    // The leader expects no data of the others, so a person has accepted the loss of a former store.
+    let new = select(&missing, |name| !writer.existing_volumes.contains(name));
+    work.extend(new.into_iter().map(DiskStep::LeaveLostStore));
     // A volume that is still in another unit has to be detached from that unit first.
     work.extend(missing.iter().cloned().map(DiskStep::RequirePlain));
     Ok(end([Step::Disk(work), Step::Attach(missing)]))
