@@ -3,7 +3,8 @@
 //! 1. Each confirmed write is in some copy, unless its loss was reported, a user has deleted it by name, or a
 //!    fault has destroyed its last copy.
 //! 2. A task finds all writes that the previous task has seen, unless their loss was reported, or a person
-//!    has forced other data. After a fault, it may lack those that no other copy has.
+//!    has forced other data. After a fault, it may lack those that no other copy has. Only a volume with a
+//!    standby is promised to notice that its disk is older.
 
 use super::find_time;
 use wharf_model::Failover;
@@ -66,6 +67,11 @@ impl Account {
     /// Lets the next task start with any data, because a person has forced that.
     pub(super) fn accept_any_data(&mut self) {
         self.required = 0;
+    }
+
+    /// Lets the next task start without the `lost` writes. They still have to stay in their other copies.
+    pub(super) fn accept_older_data(&mut self, lost: Writes) {
+        self.required &= !lost;
     }
 
     /// Records that a disk has `lost` writes, after which all disks together have the `existing` ones.

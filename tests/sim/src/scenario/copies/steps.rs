@@ -91,9 +91,7 @@ impl Cluster {
             Step::SaveDisks => {
                 self.machines.iter_mut().for_each(|machine| machine.saved_disk = machine.disk.clone());
             }
-            Step::RevertDisk(index) => {
-                self.damage(index, |machine| machine.disk = machine.saved_disk.clone());
-            }
+            Step::RevertDisk(index) => self.revert_disk(index),
             Step::EmptyDisk(index) => self.damage(index, |machine| machine.disk = Disk::default()),
             Step::LoseStore(name, index) => self.damage(index, |machine| machine.disk.lose_store(name)),
             Step::CreateDirectory(name, index) => {
@@ -207,6 +205,18 @@ impl Cluster {
         machine.is_downgraded = is_downgraded;
         let command = Command::DescribeNode { node: machine.id, description: machine.describe() };
         self.request(command);
+    }
+
+    fn revert_disk(&mut self, index: usize) {
+        for name in VOLUMES {
+            let is_plain = self.state.volume(name).is_some_and(|volume| volume.standby.is_none());
+            let mut saved = self.machines[index].saved_disk.clone();
+            if is_plain && self.find_home(name) == Some(index) && saved.has_data(name) {
+                let older = saved.open(name, /* ignores_stores */ false).writes;
+                self.find_account(name).accept_older_data(!older);
+            }
+        }
+        self.damage(index, |machine| machine.disk = machine.saved_disk.clone());
     }
 
     /// Boots a machine after a `fault` has changed its disk.
