@@ -96,7 +96,11 @@ fn format_changes(style: &impl PlanStyle, plan: &PlanStackResponse) -> Vec<Strin
         let verb = match change.action.as_str() {
             "create" | "start" => Some("starts"),
             "update" => Some("replaces"),
-            "scale" => Some("starts or stops"),
+            "scale" => Some(match change.adds_tasks {
+                Some(true) => "starts",
+                Some(false) => "stops",
+                None => "starts or stops",
+            }),
             "remove" => Some("stops"),
             _ => None,
         };

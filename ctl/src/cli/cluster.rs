@@ -12,7 +12,7 @@ pub enum NodeCommand {
         #[arg(short, long, default_value = "table", value_name = "FORMAT")]
         output: Format,
     },
-    /// Mark a node as unschedulable: it gets no new tasks
+    /// Give a node no new tasks, except those whose data it has
     #[command(after_help = "\
 Example:
   wharf node cordon a1")]

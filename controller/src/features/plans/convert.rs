@@ -57,10 +57,14 @@ pub(super) fn convert_preview(state: &State, spec: &StackSpec, preview: &Preview
 /// Converts the change of a service. `placed` is the number of its new tasks that have found a node.
 fn convert_change(state: &State, spec: &StackSpec, change: &Change, placed: u32) -> PlannedChange {
     let service = &change.service;
+    let mut adds_tasks = None;
     let tasks = match change.action {
         Action::Remove => count_wanted_tasks(state, service),
         Action::Scale => {
-            count_desired_tasks(spec, service).unwrap_or(0).abs_diff(count_wanted_tasks(state, service))
+            let before = count_wanted_tasks(state, service);
+            let after = count_desired_tasks(spec, service).unwrap_or(0);
+            adds_tasks = Some(after > before);
+            after.abs_diff(before)
         }
         // A global service gets one task on each node that can run it.
         Action::Create => count_desired_tasks(spec, service).unwrap_or(placed),
@@ -74,6 +78,7 @@ fn convert_change(state: &State, spec: &StackSpec, change: &Change, placed: u32)
         settings: change.fields.iter().cloned().map(Into::into).collect(),
         differences: Vec::new(),
         tasks,
+        adds_tasks,
     }
 }
 
@@ -85,6 +90,7 @@ fn describe_standby_restart(state: &State, service: &ServiceName) -> PlannedChan
         settings: vec![Difference::new("standby of a volume", DifferenceKind::Changed).into()],
         differences: Vec::new(),
         tasks: count_wanted_tasks(state, service),
+        adds_tasks: None,
     }
 }
 

@@ -22,7 +22,7 @@ use wharf_problems::{
     find_next_deadline, find_service_problem, is_settled,
 };
 use wharf_proto::v1::{Problem, Remedy};
-use wharf_replicated::state::{Candidate, State, check_placement_rules};
+use wharf_replicated::state::{Candidate, Reason, State, check_eligibility, check_placement_rules};
 use wharf_units::CommandLine;
 
 /// Largest number of slots that are passed to `wharf-problems`. One slot is enough to explain a problem.
@@ -195,7 +195,34 @@ fn find_unplaced_reason<'a>(
     if homes.windows(2).any(|pair| pair[0].1 != pair[1].1) {
         return Some(UnplacedReason::PartedVolumes(homes));
     }
-    (!is_unplaceable && state.follows_other_writers(task)).then_some(UnplacedReason::WritersTogether)
+    find_rule_conflict(state, task, homes.first().copied()).or_else(|| {
+        (!is_unplaceable && state.follows_other_writers(task)).then_some(UnplacedReason::WritersTogether)
+    })
+}
+
+/// Returns the reason if a replica's placement rules exclude the node of its data, or leave only an inactive
+/// node. `home` has the names of one of its volumes, and of that volume's node.
+fn find_rule_conflict<'a>(
+    state: &'a State,
+    task: &Task,
+    home: Option<(&'a str, &'a str)>,
+) -> Option<UnplacedReason<'a>> {
+    let (Some(template), Slot::Replica(_)) = (state.template_of(task), task.slot) else { return None };
+    let candidate = Candidate { template, service: task.service, slot: task.slot };
+    let fitting = Vec::from_iter(state.nodes().filter(|node| check_placement_rules(candidate, node).is_ok()));
+    if let Some((name, node)) = home
+        && fitting.iter().all(|other| other.name != node)
+    {
+        let can_move = state.volume(name).is_some_and(|volume| volume.spec.is_directory());
+        let target = fitting.into_iter().find(|other| check_eligibility(state, candidate, other).is_ok());
+        let target = target.filter(|_| can_move).map(|other| other.name.as_str());
+        return Some(UnplacedReason::ExcludedVolume { name, node, target });
+    }
+    let [only] = fitting[..] else { return None };
+    let is_inactive = matches!(check_eligibility(state, candidate, only), Err(Reason::Unavailable));
+    let data_nodes = state.list_data_nodes(candidate);
+    let would_help = is_inactive && (data_nodes.is_empty() || data_nodes.contains(&only.id));
+    would_help.then_some(UnplacedReason::InactiveNode(only.name.as_str()))
 }
 
 /// Returns whether there are nodes besides that of the volume `name`, and the task's placement rules exclude

@@ -4,7 +4,10 @@ use crate::{
     client::{Client, list_request},
     failure::{Failure, Result},
 };
-use wharf_model::{FIREWALL_TOPIC, ServiceName, exposure::list_exposures};
+use wharf_model::{
+    FIREWALL_TOPIC, ServiceName,
+    exposure::{DatabaseHints, list_exposures},
+};
 use wharf_proto::{
     Invalid,
     convert::{convert_port, parse_allowed_sources},
@@ -46,8 +49,9 @@ fn describe_service(service: &Service) -> std::result::Result<Vec<String>, Inval
         service.open_database_ports.iter().filter_map(|port| u16::try_from(*port).ok()).collect();
     let name_of_image = container.lifecycle.as_ref().map(|lifecycle| lifecycle.image_name.as_str());
     let image = name_of_image.filter(|name| !name.is_empty()).unwrap_or(&container.image);
+    let hints = DatabaseHints::new(image, &container.environment);
     let exposures =
-        list_exposures(&ports, image, &parse_allowed_sources(&spec.allowed_sources)?, &open_databases);
+        list_exposures(&ports, &hints, &parse_allowed_sources(&spec.allowed_sources)?, &open_databases);
     Ok(exposures.iter().map(|exposure| format!("open: {name}: {exposure}")).collect())
 }
 

@@ -4,7 +4,11 @@ use crate::model::{
     ALLOW_LABEL, AddressRange, AllowedSources, ContainerSpec, Port, PortMode, PortRange, Protocol,
     ServiceSpec, Subnet, ipv6_of, is_database, keywords::Keyword,
 };
-use std::{collections::BTreeSet, fmt, net::IpAddr};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    net::IpAddr,
+};
 
 /// Default TCP ports of databases and caches. Many of them accept clients without a password. The state
 /// machine uses this list, so a change needs a feature level.
@@ -30,6 +34,47 @@ const DATABASES: [u16; 16] = [
 /// Usual ports of web interfaces, which stay open in the container of a database.
 const WEB_PORTS: [u16; 4] = [80, 443, 8080, 8443];
 
+/// Variables that set the port of a database's server, in the official images and in Bitnami's. Like
+/// [`DATABASES`], this list changes only with a feature level.
+const PORT_VARIABLES: [&str; 9] = [
+    "MARIADB_PORT_NUMBER",
+    "MONGODB_PORT_NUMBER",
+    "MSSQL_TCP_PORT",
+    "MYSQL_PORT_NUMBER",
+    "MYSQL_TCP_PORT",
+    "PGPORT",
+    "POSTGRESQL_PORT_NUMBER",
+    "REDIS_PORT_NUMBER",
+    "VALKEY_PORT_NUMBER",
+];
+
+/// What a container's settings say about a database at another port than the usual one.
+#[derive(Clone, Debug)]
+pub struct DatabaseHints {
+    /// True for the image of a well-known database, which may be configured to listen at any port.
+    is_database_image: bool,
+    /// Ports that the environment names as a database's.
+    named_ports: BTreeSet<u16>,
+}
+
+impl DatabaseHints {
+    /// Reads the name of a container's image, and its environment.
+    #[must_use]
+    pub fn new(image: &str, environment: &BTreeMap<String, String>) -> Self {
+        let values = PORT_VARIABLES.iter().filter_map(|name| environment.get(*name));
+        let named_ports = values.filter_map(|value| value.trim().parse::<u16>().ok()).collect();
+        DatabaseHints { is_database_image: is_database(image), named_ports }
+    }
+
+    fn of_container(container: &ContainerSpec) -> Self {
+        Self::new(container.get_image_name(), &container.environment)
+    }
+
+    fn includes(&self, port: u16) -> bool {
+        self.named_ports.contains(&port) || (self.is_database_image && !WEB_PORTS.contains(&port))
+    }
+}
+
 /// Returns whether a port of a container is the usual one of a database or cache.
 pub fn is_database_port(port: u16) -> bool {
     DATABASES.contains(&port)
@@ -42,26 +87,25 @@ impl Port {
         address.is_some_and(|address| address.is_loopback())
     }
 
-    /// Returns whether the port lets other machines reach a database. The image of a well-known one may be
-    /// configured to listen at any port.
-    fn exposes_database(&self, image: &str) -> bool {
-        let is_moved = || is_database(image) && !WEB_PORTS.contains(&self.target);
-        self.protocol == Protocol::Tcp && !self.is_loopback() && (is_database_port(self.target) || is_moved())
+    /// Returns whether the port lets other machines reach a database.
+    fn exposes_database(&self, hints: &DatabaseHints) -> bool {
+        let is_of_database = is_database_port(self.target) || hints.includes(self.target);
+        self.protocol == Protocol::Tcp && !self.is_loopback() && is_of_database
     }
 }
 
 /// Returns the ports of a container that are published, and lead to a database.
 pub fn list_database_ports(container: &ContainerSpec) -> BTreeSet<u16> {
-    let image = container.get_image_name();
-    container.ports.iter().filter(|port| port.exposes_database(image)).map(|port| port.target).collect()
+    let hints = DatabaseHints::of_container(container);
+    container.ports.iter().filter(|port| port.exposes_database(&hints)).map(|port| port.target).collect()
 }
 
 impl ServiceSpec {
     /// Returns the ports for which nothing but a firewall says who may connect.
     pub fn list_unlimited_ports(&self) -> Vec<&Port> {
         let ports = self.template.container.ports.iter().filter(|_| self.allowed_sources.is_empty());
-        let image = self.template.container.get_image_name();
-        ports.filter(|port| !port.is_loopback() && !port.exposes_database(image)).collect()
+        let hints = DatabaseHints::of_container(&self.template.container);
+        ports.filter(|port| !port.is_loopback() && !port.exposes_database(&hints)).collect()
     }
 
     /// Returns the published database ports of the container, unless the service names its clients.
@@ -93,7 +137,12 @@ pub struct Exposure {
 }
 
 impl Exposure {
-    fn new(port: &Port, image: &str, allowed: &AllowedSources, open_databases: &BTreeSet<u16>) -> Self {
+    fn new(
+        port: &Port,
+        hints: &DatabaseHints,
+        allowed: &AllowedSources,
+        open_databases: &BTreeSet<u16>,
+    ) -> Self {
         let address = port.host_ip.as_deref().and_then(|address| address.parse::<IpAddr>().ok());
         Exposure {
             targets: port.target.into(),
@@ -103,7 +152,7 @@ impl Exposure {
             address: address.filter(|address| port.mode == PortMode::Host && !address.is_unspecified()),
             limit: allowed.find_limit(port.target),
             is_private: allowed.is_empty()
-                && port.exposes_database(image)
+                && port.exposes_database(hints)
                 && !open_databases.contains(&port.target),
         }
     }
@@ -210,11 +259,11 @@ fn merge_consecutive(ports: impl Iterator<Item = Exposure>) -> Vec<Exposure> {
 #[must_use]
 pub fn list_exposures(
     ports: &[Port],
-    image: &str,
+    hints: &DatabaseHints,
     allowed: &AllowedSources,
     open_databases: &BTreeSet<u16>,
 ) -> Vec<Exposure> {
-    merge_consecutive(ports.iter().map(|port| Exposure::new(port, image, allowed, open_databases)))
+    merge_consecutive(ports.iter().map(|port| Exposure::new(port, hints, allowed, open_databases)))
 }
 
 /// Returns the ports that a change opens without a limit of its own. `before` is `None` for a new service.
@@ -226,9 +275,9 @@ pub fn list_opened_ports(
 ) -> Vec<Exposure> {
     let list_public = |spec: &ServiceSpec| -> Vec<Exposure> {
         let ports = spec.template.container.ports.iter();
-        let image = spec.template.container.get_image_name();
+        let hints = DatabaseHints::of_container(&spec.template.container);
         ports
-            .map(|port| Exposure::new(port, image, &spec.allowed_sources, open_databases))
+            .map(|port| Exposure::new(port, &hints, &spec.allowed_sources, open_databases))
             .filter(Exposure::is_public)
             .collect()
     };

@@ -25,6 +25,17 @@ pub enum UnplacedReason<'a> {
     BusyVolume,
     /// Its volumes are on different nodes. Each pair has a volume and its node. The first volume stays.
     PartedVolumes(Vec<(&'a str, &'a str)>),
+    /// Its placement rules exclude the node of a volume.
+    ExcludedVolume {
+        /// Name of the volume.
+        name: &'a str,
+        /// Node that has the volume.
+        node: &'a str,
+        /// Node that meets the rules, if there is one and the volume can move.
+        target: Option<&'a str>,
+    },
+    /// This node alone meets its placement rules, and is cordoned or drained.
+    InactiveNode(&'a str),
     /// It can write to a path of its project, so it must run on the node of the other tasks that can.
     WritersTogether,
 }
@@ -72,14 +83,36 @@ pub fn explain_unplaced(problem: &mut Problem, state: &State, reason: &UnplacedR
             });
             problem.remedies = moves.collect();
         }
+        UnplacedReason::ExcludedVolume { name, node, target } => {
+            keep_only_rollback(problem);
+            let text = format!(
+                "Its placement rules exclude {node}, which has the volume {name}. If they are wrong, correct \
+                 them, and run:"
+            );
+            problem.remedies.push(offer_apply(&text));
+            if let Some(target) = target {
+                problem
+                    .remedies
+                    .push(advise("Or move the volume:", &["volume", "move", name, "--to", target]));
+            }
+        }
+        UnplacedReason::InactiveNode(node) => {
+            keep_only_rollback(problem);
+            let text = format!("Only {node} meets its placement rules. To let it take tasks again:");
+            problem.remedies.push(advise(&text, &["node", "activate", node]));
+        }
         UnplacedReason::WritersTogether => {
-            // The rollback of an unfinished update still helps.
-            problem.remedies.retain(|remedy| remedy.kind() == RemedyKind::RollBack);
+            keep_only_rollback(problem);
             let text =
                 "Mount the path with :ro, or lower the service's demands so that one node meets them. Then:";
             problem.remedies.push(offer_apply(text));
         }
     }
+}
+
+/// Removes the general advice. The rollback of an unfinished update still helps.
+fn keep_only_rollback(problem: &mut Problem) {
+    problem.remedies.retain(|remedy| remedy.kind() == RemedyKind::RollBack);
 }
 
 /// Returns whether a volume may have had its node in the original of a restored cluster.

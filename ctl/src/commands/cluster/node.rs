@@ -47,7 +47,7 @@ pub(crate) async fn run(client: &Client, command: NodeCommand, limit: WaitLimit)
         NodeCommand::Cordon { node } => {
             set_availability(client, &node, "cordoned", /* is_paced */ false).await?;
             print_line(&format!(
-                "{node} is cordoned: it gets no new tasks; to change that: {}",
+                "{node} is cordoned: it gets no new tasks, except those whose data it has; to change that: {}",
                 advise_wharf(["node", "activate", &node])
             ))
         }

@@ -9,7 +9,7 @@ use wharf_leader::preview::check_firewalls;
 use wharf_model::{
     ALLOW_LABEL, AllowedSources, ClosedPorts, NodeDescription, Port, PortMode, PortRange, Protocol,
     ServiceName, ServiceSpec, SourceRule,
-    exposure::{Exposure, list_exposures, list_opened_ports, warn_of_allowed_containers},
+    exposure::{DatabaseHints, Exposure, list_exposures, list_opened_ports, warn_of_allowed_containers},
     level::Level,
 };
 use wharf_replicated::command::Command;
@@ -103,8 +103,9 @@ fn users_are_told_which_ports_are_open() {
     let open = modify(replicated("a", 1), |spec| spec.template.container.ports.clone_from(&ports));
     let none = BTreeSet::new();
     let describe = |found: Vec<Exposure>| Vec::from_iter(found.iter().map(ToString::to_string));
+    let hints = DatabaseHints::new("a", &BTreeMap::new());
     assert_eq!(
-        describe(list_exposures(&ports, "a", &allow("10.0.0.0/8"), &none)),
+        describe(list_exposures(&ports, &hints, &allow("10.0.0.0/8"), &none)),
         [
             "port 8080-8081/tcp (to 80-81) of every node is open to 10.0.0.0/8",
             "a free port (to 5432/tcp) of every node is open to 10.0.0.0/8",
@@ -125,6 +126,26 @@ fn users_are_told_which_ports_are_open() {
     assert_eq!(list_opened_ports(None, &with_limit("10.0.0.0/8"), &none), []);
     assert_eq!(list_opened_ports(Some(&with_limit("10.0.0.0/8")), &open, &none), opened);
     assert_eq!(list_opened_ports(None, &with_limit("::/0"), &none).len(), 2);
+}
+
+#[test]
+fn a_port_that_the_environment_names_belongs_to_the_database() {
+    for (image, variable, value, expected) in [
+        ("postgres:16", "PGPORT", "8080", &[5433_u16, 8080][..]),
+        ("postgres:16", "PORT", "8080", &[5433][..]),
+        ("own:1", "PGPORT", "5433", &[5433][..]),
+        ("own:1", "MYSQL_TCP_PORT", "8080", &[8080][..]),
+        ("own:1", "PGPORT", "5432", &[][..]),
+        ("own:1", "PGPORT", "none", &[][..]),
+    ] {
+        let spec = modify(replicated(image, 1), |spec| {
+            let publish = |target| Port { target, ..host_port(target) };
+            spec.template.container.ports = vec![publish(5433), publish(8080)];
+            spec.template.container.environment.insert(variable.to_owned(), value.to_owned());
+        });
+        let found = Vec::from_iter(spec.list_unlimited_database_ports());
+        assert_eq!(found, expected, "{image} with {variable}={value}");
+    }
 }
 
 #[test]

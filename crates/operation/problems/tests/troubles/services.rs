@@ -313,6 +313,18 @@ fn writers_of_one_path_are_not_advised_to_add_a_node() {
 }
 
 #[test]
+fn a_volume_on_an_excluded_node_is_no_reason_to_add_a_node() {
+    let mut service = create_service();
+    service.unplaced.insert(service.template, "1 of 2 nodes: constraint node.hostname==a2".to_owned());
+    let mut problem = find_service_problem(&service, &[], Timestamp(NOW)).unwrap();
+    let reason = UnplacedReason::ExcludedVolume { name: "data", node: "a1", target: Some("a2") };
+    explain_unplaced(&mut problem, &State::default(), &reason, Timestamp(NOW));
+    assert_eq!(problem.remedies.len(), 2, "{problem:?}");
+    assert!(problem.remedies[0].text.contains("exclude a1, which has the volume data"), "{problem:?}");
+    assert_eq!(problem.remedies[1].command, "wharf volume move data --to a2");
+}
+
+#[test]
 fn reboots_are_no_crash_loop() {
     for ended_with_machine in [false, true] {
         let tasks = [
