@@ -266,6 +266,8 @@ pub struct Worker {
     unfenced_stacks: Mutex<Vec<(String, std::time::Instant)>>,
     /// Held while the own files of a task are saved for Docker.
     saving_files: tokio::sync::Mutex<()>,
+    /// Containers that are starting the server of a database, and whose status does not show that yet.
+    starting_databases: Mutex<BTreeSet<TaskId>>,
 
     // Limits of concurrent work.
     /// Limits the number of tasks that are prepared and started at the same time, because both need
@@ -339,6 +341,7 @@ impl Worker {
             fenced_stacks: Mutex::default(),
             unfenced_stacks: Mutex::default(),
             saving_files: tokio::sync::Mutex::default(),
+            starting_databases: Mutex::default(),
             task_changed: Notify::new(),
             start_queue: ordering::start_queue::StartQueue::new(STARTS_PER_CPU * cpus),
             cleanup_permits: Semaphore::new(CLEANUPS_PER_CPU * cpus),

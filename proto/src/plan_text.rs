@@ -68,7 +68,7 @@ pub fn format_plan(style: &impl PlanStyle, stack: &str, plan: &PlanStackResponse
     lines.extend(format_placements(style, &plan.placements));
     lines.extend(others.iter().map(|remark| format_remark(style, remark)));
     if plan.has_unshown_loss {
-        let text = "The files do not show the loss that the first warnings name, so it needs --accept-loss.";
+        let text = "The loss that the first warnings name needs --accept-loss.";
         lines.push(style.wrap_parts("", 2, &[(Tone::Bad, text)]));
     }
     if !has_changes(plan) {

@@ -6,7 +6,7 @@ use wharf_proto::v1::interaction::What;
 use wharf_proto::v1::server_frame::Frame;
 use wharf_proto::v1::{
     AssignedTask, Attach, Commit, CopyIn, CopyOut, Diff, EndOfInput, Lifecycle, Mount, StartContainer,
-    StatPath, Terminal, VolumeMount, client_frame, mount,
+    StatPath, StringList, Terminal, VolumeMount, client_frame, mount,
 };
 
 use crate::support::client::Client;
@@ -159,6 +159,39 @@ fn files_of_a_container_are_available_while_its_program_does_not_run() {
             wait_until_exited(&agent).await;
         }
         drop(builder);
+        agent.remove_all(&node).await;
+    });
+}
+
+#[test]
+fn only_one_of_two_servers_that_start_at_once_gets_the_files_of_a_database() {
+    in_own_network(|| async {
+        let node = Node::new().await;
+        let mut agent = node.start_agent().await;
+        let create_server = |id| {
+            let mut task = script_task(id, "");
+            let spec = task.container.as_mut().unwrap();
+            let words = ["sh", "-c", "exec sleep 600", "entrypoint"].map(str::to_owned);
+            spec.entrypoint = Some(StringList { items: words.to_vec() });
+            spec.command = Some(StringList { items: vec!["postgres".to_owned()] });
+            spec.lifecycle = Some(Lifecycle { image_name: "postgres:17".into(), ..Lifecycle::default() });
+            let volume = VolumeMount { name: Some("tables".into()), ..VolumeMount::default() };
+            spec.mounts = vec![Mount {
+                target: "/vol".into(),
+                kind: Some(mount::Kind::Volume(volume)),
+                read_only: false,
+            }];
+            task
+        };
+        agent.assign(vec![create_server(1), create_server(2)]).await;
+        let request = |id| agent.interact(None, id, What::Start(StartContainer::default()));
+        let (first, second) = tokio::join!(request(1).finish(), request(2).finish());
+        let mut messages = [first.1.unwrap().message, second.1.unwrap().message];
+        messages.sort();
+        assert!(
+            messages[0].is_empty() && messages[1].contains("two servers would damage it"),
+            "{messages:?}"
+        );
         agent.remove_all(&node).await;
     });
 }

@@ -232,6 +232,9 @@ fn the_start_of_an_existing_container_does_no_harm() {
 fn scaling_and_restarts_show_their_plan() {
     let shop = Shop::start();
     let tasks = shop.list_tasks();
+    let refused = shop.cluster.client_command(&["scale", "shop/db=2", "--dry-run"]).output().unwrap();
+    assert_eq!(refused.status.code(), Some(1), "{refused:?}");
+    shop.cluster.run_ok(&["scale", "shop/db=2", "--dry-run", "--accept-loss"]);
     let scaling = join_words(&shop.run("scale shop/db=2 --dry-run"));
     assert!(scaling.contains("~ scale shop/db") && scaling.contains("deploy.replicas: 1 -> 2"), "{scaling}");
     expect_refusals(&[scaling], Effect::SecondDatabase.describe());

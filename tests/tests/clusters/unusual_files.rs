@@ -87,6 +87,7 @@ fn unusual_files_survive_a_move_a_snapshot_and_backups() {
     wait_until("the old node deletes the data", 30, has_data, |has_data| !has_data);
     cluster.wait_for_output("volume ls", &["a1,a2 (snapshots)"]);
     cluster.expect_refusal("volume use files --node a2 --snapshot one", "better data on a1 (live");
+    cluster.expect_refusal("volume use files --node a2 --snapshot none", "has no snapshot none on a2");
     let switch = || cluster.run(&["volume", "use", "files", "--node", "a2", "--snapshot", "one", "--force"]);
     wait_until("the volume starts from its snapshot", 60, switch, |output| output.status.success());
     assert_eq!(list_files(1), expected, "from a snapshot that has stayed behind");

@@ -82,6 +82,7 @@ impl Runner {
 
     /// Informs the users who have started the program.
     pub(in crate::worker) fn answer_start_waiters(&mut self) {
+        self.end_database_claim();
         for starter in self.start_waiters.drain(..) {
             // The user may have disconnected.
             let _ = starter.send(Ok(StartOutcome::Started));

@@ -82,6 +82,7 @@ impl Runner {
             None => task.clone(),
         };
         let spec = task.container.as_ref().map_err(StartFailure::new)?;
+        self.claim_database(spec)?;
         // The containers whose namespaces this one joins must already run. Unlike a service's task, it does
         // not wait for them.
         for service in spec.shared_namespaces.services() {
@@ -165,6 +166,7 @@ impl Runner {
         // The task of a standalone container is `Running` as long as the container exists, also without a
         // running program.
         self.set_status(Status { exit, ..Status::new(TaskState::Running, failure.message.clone()) });
+        self.end_database_claim();
         // The restart policy has given up, so those who wait for the container's end are informed.
         if is_restart && self.observed.program == Some(ProgramGoal::Stopped) {
             self.announce_last_exit();

@@ -19,8 +19,8 @@ use crate::{
 };
 use wharf_leader::{
     data_effects::{
-        ACCEPT_LOSS_LABEL, DataEffect, DeclaredVolumes, EffectKind, add_node_effects, apply_command,
-        is_serving, list_container_effects, list_data_effects, list_images_to_read, may_leave_own_path,
+        DataEffect, DeclaredVolumes, EffectKind, add_node_effects, apply_command, is_serving,
+        list_container_effects, list_data_effects, list_images_to_read, may_leave_own_path,
     },
     preview::{preview, weigh_effect},
     releases::{DataRisk, find_undo_risk, shares_all_data_with_canary},
@@ -34,6 +34,7 @@ use wharf_proto::{
 use wharf_replicated::{
     access::{Action, Rights, check_late_permits},
     command::{Command, Impact, Rollback},
+    databases::ACCEPT_LOSS_LABEL,
     state::State,
 };
 

@@ -7,6 +7,10 @@ use wharf_model::{
     ContainerSpec, ImageParts, Numbering, find_numbering, find_program, is_database, versions::Version,
 };
 
+/// Label with the value `true` by which a container accepts its effects. Docker's clients have no option for
+/// that.
+pub const ACCEPT_LOSS_LABEL: &str = "wharf.accept-loss";
+
 /// Commands that start the servers in the usual images of these databases.
 const SERVER_COMMANDS: [&str; 12] = [
     "cassandra",

@@ -57,7 +57,7 @@ pub(crate) async fn restart(client: &Client, args: Restart, wait_timeout: Durati
     };
     single_tasks.retain(|name| !is_container_task(name));
     let operation = Operation { restarted: services.clone(), ..Operation::default() };
-    show_operation(client, operation, args.dry_run).await?;
+    show_operation(client, operation, args.dry_run, args.accept_loss).await?;
     if args.dry_run {
         let mut others = single_tasks.iter().chain(&containers);
         return others.try_for_each(|name| print_line(&format!("{name} would restart")));

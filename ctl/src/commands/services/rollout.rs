@@ -97,7 +97,7 @@ pub(crate) async fn run(client: &Client, command: RolloutCommand, wait_timeout: 
             let service = names::resolve_service(client, &service).await?;
             let before = follow::record_state_of_services(client, std::slice::from_ref(&service)).await?;
             let operation = Operation { restarted: vec![service.clone()], ..Operation::default() };
-            show_operation(client, operation, /* is_dry_run */ false).await?;
+            show_operation(client, operation, /* is_dry_run */ false, /* accepts_loss */ false).await?;
             client.restart_services(std::slice::from_ref(&service)).await?;
             if detach {
                 return Ok(());

@@ -30,7 +30,7 @@ pub(crate) async fn scale(client: &Client, args: Scale, wait_timeout: Duration) 
     let emptied: Vec<&str> =
         scaled.iter().filter(|name| replicas.get(*name) == Some(&0)).map(String::as_str).collect();
     let operation = Operation { replicas: replicas.clone(), ..Operation::default() };
-    show_operation(client, operation, args.dry_run).await?;
+    show_operation(client, operation, args.dry_run, args.accept_loss).await?;
     losses::report_own_files(client, &emptied).await;
     if args.dry_run {
         return Ok(());

@@ -89,7 +89,19 @@ pub(super) async fn use_copy(
             what: Some(What::RestoreSnapshot(snapshot.clone())),
             ..VolumeJobRequest::default()
         };
-        copies::run_job(client, job).await?;
+        if let Err(failure) = copies::run_job(client, job).await {
+            // The controller knows only the snapshots that have a role, and refuses all other names alike.
+            let is_known = volume.is_some_and(|volume| {
+                list_on_node(volume, &node).iter().any(|copy| copy.snapshot == snapshot)
+            });
+            if is_known || !copies::lacks_snapshot(client, &name, &node, &snapshot).await {
+                return Err(failure);
+            }
+            let command = advise_wharf(["volume", "snapshots", &name, "--node", &node]);
+            return Err(Failure::failed(format!(
+                "volume {name} has no snapshot {snapshot} on {node}; to list its snapshots: {command}"
+            )));
+        }
         for name in &names {
             print_line(&format!("volume {name} is now on {node}, with the data of {snapshot}"))?;
         }

@@ -63,6 +63,17 @@ pub(super) async fn list_snapshots(
     print_copies(&run_job(client, request).await?.copies, "snapshot", format)
 }
 
+/// Returns whether a node lists the snapshots of a volume, and `snapshot` is not among them.
+pub(super) async fn lacks_snapshot(client: &Client, volume: &str, node: &str, snapshot: &str) -> bool {
+    let request = VolumeJobRequest {
+        names: vec![volume.to_owned()],
+        node: node.to_owned(),
+        what: Some(What::ListSnapshots(NoArguments {})),
+        ..VolumeJobRequest::default()
+    };
+    run_job(client, request).await.is_ok_and(|listed| listed.copies.iter().all(|copy| copy.id != snapshot))
+}
+
 pub(super) async fn remove_snapshot(
     client: &Client,
     names: Vec<String>,

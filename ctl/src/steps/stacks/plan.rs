@@ -87,8 +87,13 @@ pub(crate) async fn add_restarts(
 /// standard output.
 ///
 /// # Errors
-/// If no controller answers, or refuses a dry run.
-pub(crate) async fn show_operation(client: &Client, whole: Operation, is_dry_run: bool) -> Result<()> {
+/// If no controller answers, or refuses a dry run. A dry run also fails for a loss that is not accepted.
+pub(crate) async fn show_operation(
+    client: &Client,
+    whole: Operation,
+    is_dry_run: bool,
+    accepts_loss: bool,
+) -> Result<()> {
     let get_stack = |name: &str| name.split_once('/').unwrap_or_default().0.to_owned();
     let mut stacks: BTreeMap<String, Operation> = BTreeMap::new();
     for (name, number) in whole.replicas {
@@ -99,11 +104,19 @@ pub(crate) async fn show_operation(client: &Client, whole: Operation, is_dry_run
     }
     for (stack, operation) in stacks {
         if is_dry_run {
-            print_plan(&stack, &client.plan_operation(operation).await?)?;
+            let mut plan = client.plan_operation(operation).await?;
+            plan.has_unshown_loss &= !accepts_loss;
+            print_plan(&stack, &plan)?;
+            if plan.has_unshown_loss {
+                let cause =
+                    format!("the change of {stack} would be refused; to accept its loss, add --accept-loss");
+                return Err(Failure::failed(cause));
+            }
         } else if let Some(mut plan) = client.try_plan_operation(operation).await?
             && !plan.changes.is_empty()
         {
             plan.placements.clear();
+            plan.has_unshown_loss &= !accepts_loss;
             mention_plan(&stack, &plan);
         }
     }

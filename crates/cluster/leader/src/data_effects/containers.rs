@@ -12,15 +12,11 @@ use wharf_model::{
 use wharf_replicated::{
     access::Refusal,
     command::Command,
-    databases::{find_major_upgrade, runs_database_server},
+    databases::{ACCEPT_LOSS_LABEL, find_major_upgrade, runs_database_server},
     event::Event,
     handlers::derive_events,
     state::State,
 };
-
-/// Label with the value `true` by which a container accepts its effects. Docker's clients have no option for
-/// that.
-pub const ACCEPT_LOSS_LABEL: &str = "wharf.accept-loss";
 
 /// Labels that Docker Compose gives to a container and to its successor alike.
 const COMPOSE_LABELS: [&str; 4] = [

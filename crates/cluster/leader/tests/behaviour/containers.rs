@@ -2,6 +2,7 @@
 //! cluster, each one is a service of the stack `run` with a single task.
 
 use crate::{
+    access::parse_rights,
     data_records::{VOLUME, create_service, write},
     world::{
         World,
@@ -10,10 +11,7 @@ use crate::{
 };
 use std::{net::Ipv4Addr, sync::Arc};
 use wharf_leader::{
-    data_effects::{
-        ACCEPT_LOSS_LABEL, DeclaredVolumes, check_started_databases, list_container_effects,
-        predict_data_effects,
-    },
+    data_effects::{DeclaredVolumes, check_started_databases, list_container_effects, predict_data_effects},
     scheduler::choose_container_node,
 };
 use wharf_model::{
@@ -23,7 +21,9 @@ use wharf_model::{
     ids::{NodeId, ServiceId},
 };
 use wharf_replicated::{
+    access::{ImageRead, check_image_read},
     command::{Command, TaskReport},
+    databases::ACCEPT_LOSS_LABEL,
     state::{Outcome, Rejection, Reply},
 };
 
@@ -527,4 +527,28 @@ fn a_stopped_database_does_not_start_beside_a_container_on_its_data() {
     assert!(refusal.0.contains("stop that container first"), "{refusal:?}");
     set_phase(&mut world, id, ContainerPhase::Exited, Some(0));
     check_started_databases(&world.state, &switch(Switch::Start)).unwrap();
+}
+
+#[test]
+fn the_image_of_a_container_is_closed_to_viewers() {
+    let mut world = World::at_newest_level(1);
+    let (host, cache) = ("r.test".to_owned(), Some(true));
+    world
+        .propose(Command::SetRegistry { host, mirrors: None, plain_http: None, default: None, cache })
+        .unwrap();
+    let allows =
+        |world: &World, roles, read| check_image_read(&world.state, &parse_rights(roles), read).is_ok();
+    for (name, image, read) in [
+        ("pushed", "r.test/wiki:1", ImageRead::Repository("wiki")),
+        ("built", "tool:1", ImageRead::Store("tool:1")),
+    ] {
+        assert!(allows(&world, "view:blog", read), "{image}");
+        let spec = create_container(|spec| {
+            let lifecycle = Lifecycle { image_name: image.to_owned(), ..Lifecycle::default() };
+            spec.template.container.lifecycle = Some(lifecycle);
+        });
+        let node = world.node(0);
+        create(&mut world, name, spec, node);
+        assert!(!allows(&world, "view:blog", read) && allows(&world, "deploy:blog", read), "{image}");
+    }
 }

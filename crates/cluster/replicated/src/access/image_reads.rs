@@ -156,7 +156,8 @@ fn list_closed_repositories<'a>(state: &'a State, rights: &Rights) -> BTreeSet<&
     let keeping = state
         .services()
         .filter(|service| (!deploys || service.spec.rollback_hints.is_built) && !may_enter(rights, service));
-    let repositories = keeping.flat_map(|service| list_repositories(state, service));
+    let repositories = keeping
+        .flat_map(|service| list_repositories(state, service).chain(find_named_repository(state, service)));
     repositories.filter(|name| name.split_once('/').is_none_or(|(first, _)| !is_reserved(first))).collect()
 }
 
@@ -168,4 +169,16 @@ fn may_enter(rights: &Rights, service: &Service) -> bool {
 fn list_repositories<'a>(state: &'a State, service: &'a Service) -> impl Iterator<Item = &'a str> {
     let images = service.templates.values().flat_map(|template| template.spec.container.list_images());
     images.map(split_name).filter(move |(host, _)| is_own_registry(state, host)).map(|(_, name)| name)
+}
+
+/// Returns the repository by which the user of a container of Docker's API knows its image: the spec has only
+/// an id. That user chooses the name, so it may close a repository, but must never open one.
+fn find_named_repository<'a>(state: &State, service: &'a Service) -> Option<&'a str> {
+    let lifecycle = service.spec.template.container.lifecycle.as_ref();
+    let (host, repository) = split_name(&lifecycle.filter(|own| !own.image_name.is_empty())?.image_name);
+    // The name of an own build has no registry.
+    if host == DOCKER_HUB {
+        return Some(shorten(repository));
+    }
+    is_own_registry(state, host).then_some(repository)
 }
