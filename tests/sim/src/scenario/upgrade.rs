@@ -280,7 +280,7 @@ fn check_ports(before: &State, after: &State, service: &Service) -> Checked {
 
 fn check_stamp(before: &State, node: &Node) -> Checked {
     let earlier = before.node(node.id).map_or(0, |known| known.description.disk_stamp);
-    ensure(node.description.disk_stamp >= earlier, Check::DataLost, || {
-        format!("an older copy has become node {}", node.id)
-    })
+    // Each copy has a stamp. A late greeting from before the first stamp has none.
+    let is_copy = (OLD_STAMP..earlier).contains(&node.description.disk_stamp);
+    ensure(!is_copy, Check::DataLost, || format!("an older copy has become node {}", node.id))
 }
