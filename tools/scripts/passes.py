@@ -75,8 +75,7 @@ def choose_next(plan: Plan, passes: Passes, waiting: list[str], seconds_left: in
     # Many tests wait for timers, which are not faster on a faster machine.
     factor = max(1, core_seconds / passes.get(CORE, UNKNOWN).seconds)
     for name in waiting:
-        seconds = passes.get(name, UNKNOWN).seconds + plan[name].get("build", 0)
-        if plan[name].get("gate") == "always" or seconds * factor <= seconds_left:
+        if "gate" in plan[name] or passes.get(name, UNKNOWN).seconds * factor <= seconds_left:
             return name
     return None
 

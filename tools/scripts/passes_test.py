@@ -24,7 +24,7 @@ PLAN = {
     "networks": {"covers": "networks", "paths": ["agent/network"], "tests": {"clusters": ["sites::a_site"]}},
     "volumes": {"covers": "volumes", "paths": ["agent/volumes"], "tests": {}},
     "images": {"covers": "images", "paths": ["registry/"], "tests": {}},
-    "previous": {"covers": "upgrades", "paths": ["proto/"], "gate": "changed", "build": 480, "tests": {}},
+    "previous": {"covers": "upgrades", "paths": ["proto/"], "gate": "changed", "tests": {}},
 }
 FILES = {"agent/network.rs": "1", "agent/volumes/a.rs": "2", "registry/a.rs": "3", "tests/tests/clusters/sites.rs": "4", "docs/a.md": "5"}
 FILES["proto/a.proto"] = "7"
@@ -89,9 +89,8 @@ class Gate(unittest.TestCase):
         orders = {tuple(order_for_gate(PLAN, changed, f"commit {number}")[:3]) for number in range(20)}
         self.assertEqual(orders, {("crates", "previous", "volumes")})
 
-    def test_the_build_of_a_shard_needs_time_too(self) -> None:
-        self.assertEqual(choose_next(PLAN, PASSES, ["previous", "images"], 780, 300), "previous")
-        self.assertEqual(choose_next(PLAN, PASSES, ["previous", "images"], 779, 300), "images")
+    def test_the_last_version_runs_although_no_time_is_left(self) -> None:
+        self.assertEqual(choose_next(PLAN, PASSES, ["previous", "images"], 0, 300), "previous")
 
     def test_the_first_shard_that_fits_is_next(self) -> None:
         passes = PASSES | {"images": Pass(100, "", "")}

@@ -9,7 +9,7 @@ use wharf_model::{CopyMode, CsiRole, Overlap, Strategy, keywords::Keyword};
 
 const INTRODUCTION: &str = "# Compose keys
 
-<!-- Generated from crates/clients/compose/src/schema. UPDATE_EXPECT=1 cargo test -p wharf-compose rewrites this page. -->
+<!-- Generated from the schema of wharf-compose. UPDATE_EXPECT=1 cargo test -p wharf-compose rewrites this page. -->
 
 This page lists the keys that Wharf knows. A key without effect causes a warning. All other keys are errors, except the
 `x-` keys of other programs. [Compose files](compose.md) has the details, and the JSON schema for editors.
