@@ -390,9 +390,12 @@ impl State {
         if chosen.role != CopyRole::Former || !chosen.is_in_place() {
             return Ok(());
         }
-        // Other data is probably older. But the node that a recovered state names may be a former writer.
+        // Other data is probably older. But the node that a recovered state names may be a former writer,
+        // unless that state knows a later epoch than the other data has.
+        let ended_epoch = volume.find_ended_order().map_or(0, |order| order.epoch);
+        let may_be_successor = is_recovered && !(1..ended_epoch).contains(&chosen.epoch);
         let rival = rivals.find(|copy| {
-            (copy.role == CopyRole::Live && !is_recovered)
+            (copy.role == CopyRole::Live && !may_be_successor)
                 || (copy.role != CopyRole::Snapshot && chosen.epoch == 0 && copy.epoch > 0)
         });
         let Some(rival) = rival else { return Ok(()) };
