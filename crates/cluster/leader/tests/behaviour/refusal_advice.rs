@@ -199,6 +199,7 @@ fn list_untyped_advice(directory: &Path) -> Vec<String> {
 
 #[test]
 fn no_handler_advises_a_change_without_a_kind() {
-    let found = list_untyped_advice(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src/handlers"));
+    let found =
+        list_untyped_advice(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../replicated/src/handlers"));
     assert!(found.is_empty(), "use `RejectionKind::advise` for {found:#?}");
 }

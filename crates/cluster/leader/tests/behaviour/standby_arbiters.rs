@@ -11,7 +11,7 @@ use wharf_model::{
     fencing::{FENCE_TIME, Report},
     ids::NodeId,
 };
-use wharf_replicated::{command::Command, state::State};
+use wharf_replicated::command::Command;
 use wharf_standby::Arbitration;
 
 /// Lets a new leader decide once, after these nodes have reported that they have done their part.
@@ -158,25 +158,21 @@ fn an_arbiter_grants_nothing_during_a_takeover() {
 #[test]
 fn a_takeover_counts_from_the_last_grant_of_each_source() {
     let second = Duration::from_secs(1);
-    let zero = Duration::ZERO;
     let cases = [
-        ("all have waited", zero, Some(second), FENCE_TIME + second, [true, true], true),
-        ("the leader has not", zero, Some(second * 2), FENCE_TIME + second, [true, true], false),
-        ("the leader is new", zero, None, FENCE_TIME / 2, [true, true], false),
-        ("a new leader has waited since its election", zero, None, FENCE_TIME, [true, true], true),
-        ("the level is new", second, None, FENCE_TIME, [true, true], false),
-        ("the standby has not", zero, None, FENCE_TIME, [false, true], false),
-        ("the arbiter has not", zero, None, FENCE_TIME, [true, false], false),
+        ("all have waited", Some(second), FENCE_TIME + second, [true, true], true),
+        ("the leader has not", Some(second * 2), FENCE_TIME + second, [true, true], false),
+        ("the leader is new", None, FENCE_TIME / 2, [true, true], false),
+        ("a new leader has waited since its election", None, FENCE_TIME, [true, true], true),
+        ("the standby has not", None, FENCE_TIME, [false, true], false),
+        ("the arbiter has not", None, FENCE_TIME, [true, false], false),
     ];
-    for (case, level_raised, request, term_age, have_waited, is_promoted) in cases {
+    for (case, request, term_age, have_waited, is_promoted) in cases {
         let (mut world, [writer, standby, arbiter]) = start_with_arbiter();
         world.lose_node(writer);
         (0..3).for_each(|_| lead(&mut world, Duration::ZERO));
         let order = read_record(&world).order;
         let mut planner = Planner::new(world.now);
-        // The empty state has the lowest level.
-        planner.decide(&State::default(), world.now);
-        planner.note_term_age(level_raised);
+        planner.note_term_age(Duration::ZERO);
         planner.decide(&world.state, world.now);
         if let Some(time) = request {
             planner.note_request(writer, time);
