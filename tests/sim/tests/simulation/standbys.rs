@@ -16,6 +16,8 @@ use wharf_sim::scenario::{
 /// Seeds in which a writer loses its store, and then its standby: during the takeover (250 and 471), or while
 /// it has older data outside of the store (420).
 const LOST_STORE_SEEDS: [u64; 3] = [250, 420, 471];
+/// Seeds in which a recovered volume loses its store (1094 and 1149), or is moved while it is on no node.
+const EMPTY_START_SEEDS: [u64; 3] = [1094, 1149, 1182];
 
 #[test]
 fn a_volume_never_has_two_writers_and_loses_only_what_is_reported() {
@@ -70,7 +72,9 @@ fn a_short_lease_kills_more_healthy_writers_even_with_an_ideal_renewer() {
 fn no_confirmed_write_is_lost_or_left_behind_silently() {
     let (mut failovers, mut refusals, mut faults, mut undeletions) = (0, 0, 0, 0);
     let mut failures = Vec::new();
-    for seed in list_seeds(5 * STORY_KINDS, Share::All).into_iter().chain(LOST_STORE_SEEDS) {
+    for seed in
+        list_seeds(5 * STORY_KINDS, Share::All).into_iter().chain(LOST_STORE_SEEDS).chain(EMPTY_START_SEEDS)
+    {
         match run_copy_scenario(seed) {
             Ok(coverage) => {
                 failovers += coverage.failovers;

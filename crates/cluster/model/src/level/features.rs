@@ -434,6 +434,8 @@ impl Level {
 impl Level {
     /// A volume has an id, and the data of a path is that path on one node.
     pub const DATA_IDENTITIES: Level = Level::TENTH;
+    /// A move gives no node to a volume that is on none, while a copy of it is known or its data is awaited.
+    pub const GUARDED_FIRST_MOVES: Level = Level::TENTH;
 }
 
 /// Features of level 10 for restarts.

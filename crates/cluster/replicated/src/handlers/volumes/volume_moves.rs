@@ -37,7 +37,10 @@ pub(crate) fn start(name: &str, to: NodeId) -> Handler<'_> {
             return result;
         }
         let Some(from) = check_movable(state, volume, to)? else {
-            // There is no data to copy yet.
+            // There is no data to copy, so the volume would start empty.
+            if state.level() >= Level::GUARDED_FIRST_MOVES {
+                state.check_empty_start(volume).map_err(|obstacle| Rejection::Precondition(obstacle.0))?;
+            }
             return Ok(vec![Event::VolumePlaced { name: volume.name.clone(), node: to.id }]);
         };
         check_users(state, volume, to)?;
