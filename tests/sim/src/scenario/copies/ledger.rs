@@ -78,6 +78,7 @@ impl Account {
     pub(super) fn note_fault(&mut self, lost: Writes, existing: Writes) {
         self.damaged |= lost;
         self.confirmed &= existing;
+        self.required &= existing;
     }
 
     /// Checks the first rule.

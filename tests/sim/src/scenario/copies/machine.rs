@@ -246,7 +246,10 @@ impl Machine {
             }
         }
         let mut reports = Vec::new();
-        let Some(load) = state.find_load(node).filter(|_| self.is_connected()) else { return reports };
+        if !self.is_connected() {
+            return reports;
+        }
+        let load = state.load(node);
         self.containers.retain(|task, _| load.tasks.contains(task));
         let admitted = VOLUMES.into_iter().filter(|name| self.is_downgraded || self.admits(state, name, now));
         let admitted = Vec::from_iter(admitted);

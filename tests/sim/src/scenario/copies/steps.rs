@@ -209,9 +209,10 @@ impl Cluster {
 
     fn revert_disk(&mut self, index: usize) {
         for name in VOLUMES {
-            let is_plain = self.state.volume(name).is_some_and(|volume| volume.standby.is_none());
+            let volume = self.state.volume(name);
+            let is_plain = volume.is_some_and(|own| own.spec.standby.is_none() && own.standby.is_none());
             let mut saved = self.machines[index].saved_disk.clone();
-            if is_plain && self.find_home(name) == Some(index) && saved.has_data(name) {
+            if is_plain && self.find_home(name).is_none_or(|home| home == index) && saved.has_data(name) {
                 let older = saved.open(name, /* ignores_stores */ false).writes;
                 self.find_account(name).accept_older_data(!older);
             }
