@@ -26,6 +26,8 @@ pub(crate) const SNAPSHOTS_DIR: &str = "snapshots";
 pub(crate) const RESTORE_FILE: &str = "restore";
 /// File beside the `_data` of a snapshot that expires. This name is stored, too.
 const EXPIRING_FILE: &str = "expires";
+/// File beside the `_data` of a snapshot that was a point, with its `Live::owner`. This name is stored, too.
+const OWNER_FILE: &str = "owner";
 
 /// Snapshots of one volume. All methods block.
 pub(crate) struct Snapshots {
@@ -88,11 +90,14 @@ impl Snapshots {
         let describe = |entry: io::Result<fs::DirEntry>| {
             let entry = entry?;
             let id = entry.file_name().to_string_lossy().into_owned();
-            let created = entry.metadata()?.modified()?;
+            let metadata = entry.metadata()?;
+            let owner_file = entry.path().join(OWNER_FILE);
+            let owner = if metadata.is_dir() { if_exists(fs::read_to_string(owner_file))? } else { None };
             Ok(SavedCopy {
                 volume: self.volume.clone(),
                 id,
-                created: to_timestamp(created).0,
+                created: to_timestamp(metadata.modified()?).0,
+                stack: owner.unwrap_or_default(),
                 ..SavedCopy::default()
             })
         };
@@ -131,6 +136,7 @@ impl Snapshots {
             if self.find(&snapshot.name).is_err() {
                 let copy = tempfile::Builder::new().prefix(".unpacking-").tempdir_in(&self.volumes)?;
                 store.export(&point, Path::new(""), &copy.path().join("_data"))?;
+                fs::write(copy.path().join(OWNER_FILE), &snapshot.owner)?;
                 DirBuilder::new().recursive(true).mode(0o700).create(&self.directory)?;
                 rustix::fs::syncfs(File::open(copy.path())?)?;
                 self.add(&snapshot.name, copy.path())?;

@@ -1,6 +1,6 @@
 //! A name that changes hands, with the real restic: backups, snapshots and points stay with their volume.
 
-use std::{fs, path::Path};
+use std::{fs, path::Path, time::SystemTime};
 use wharf_tests::{Cluster, Options, import_busybox, wait_until};
 
 fn add_repository(cluster: &Cluster) {
@@ -147,6 +147,7 @@ fn the_next_owner_of_a_name_gets_no_snapshot_that_a_node_has_kept() {
     let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
     add_user(&cluster, "ann", "shop");
     add_user(&cluster, "bob", "bank");
+    let start = SystemTime::now() - std::time::Duration::from_secs(1);
     cluster.run_line("--context bob volume create pgdata --node a1");
     write_rows(&cluster, "pgdata", "accounts");
     cluster.run_line("--context bob volume snapshot pgdata --name bank");
@@ -160,16 +161,28 @@ fn the_next_owner_of_a_name_gets_no_snapshot_that_a_node_has_kept() {
     write_rows(&cluster, "pgdata", "orders");
     fs::rename(&aside, &points).expect("rename a directory");
 
-    cluster.run_line("--context ann volume snapshot pgdata --name shop");
-    assert_eq!(cluster.run_line("--context ann volume snapshots pgdata -o name").trim(), "shop");
-    for line in [
-        format!("cp --snapshot bank pgdata:/rows {}", cluster.path("stolen")),
-        "volume restore pgdata --snapshot bank --yes".to_owned(),
-        "volume rm pgdata --snapshot bank --yes".to_owned(),
-    ] {
-        cluster.expect_refusal(&format!("--context ann {line}"), "no snapshot bank");
+    // Earlier versions and standbys leave directories, which have only their time.
+    for (name, time) in [("bank-plain", start), ("shop-plain", SystemTime::now())] {
+        let directory = cluster.path(&format!("a1/volumes/pgdata/snapshots/{name}"));
+        fs::create_dir_all(format!("{directory}/_data")).expect("create a directory");
+        fs::write(format!("{directory}/_data/rows"), name).expect("write a file");
+        fs::File::open(directory).and_then(|opened| opened.set_modified(time)).expect("set a time");
     }
-    assert_eq!(cluster.run_line("volume snapshots pgdata -o name").trim(), "bank\nshop");
+
+    cluster.run_line("--context ann volume snapshot pgdata --name shop");
+    assert_eq!(cluster.run_line("--context ann volume snapshots pgdata -o name").trim(), "shop-plain\nshop");
+    assert_eq!(read_rows(&cluster, "ann", "--snapshot shop-plain ", "pgdata"), "shop-plain");
+    for name in ["bank", "bank-plain"] {
+        for line in [
+            format!("cp --snapshot {name} pgdata:/rows {}", cluster.path("stolen")),
+            format!("volume restore pgdata --snapshot {name} --yes"),
+            format!("volume rm pgdata --snapshot {name} --yes"),
+        ] {
+            cluster.expect_refusal(&format!("--context ann {line}"), &format!("no snapshot {name}"));
+        }
+    }
+    let all = cluster.run_line("volume snapshots pgdata -o name");
+    assert_eq!(all.trim(), "bank-plain\nbank\nshop-plain\nshop");
 }
 
 #[test]

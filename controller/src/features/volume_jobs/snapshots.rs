@@ -13,6 +13,7 @@ use super::{
     locks::Resource,
     standbys,
 };
+use wharf_model::ids::Timestamp;
 use wharf_proto::v1::{NoArguments, SavedCopy, volume_step::Step};
 use wharf_replicated::{
     access::Action,
@@ -86,14 +87,15 @@ pub(super) async fn check_access(
     Ok(())
 }
 
-/// The request was checked for the volume itself. A snapshot without an id counts as one of that volume.
+/// The request was checked for the volume itself. A snapshot without an id, such as the former copy of a
+/// standby, cannot be of that volume if it is older.
 fn is_allowed(job: &Job, volume: &JobVolume, snapshot: &SavedCopy, action: Action) -> bool {
     let Some(rights) = &job.rights else { return true };
     let state = job.core.published.state();
     let cluster = list_cluster_names(&state).into_iter().next().unwrap_or_default();
-    let stored = StoredBackup { cluster, ..StoredBackup::with_owner(&snapshot.stack) };
-    stored.volume.is_none()
-        || stored.volume == volume.id
+    let at = Timestamp(snapshot.created);
+    let stored = StoredBackup { cluster, at, ..StoredBackup::with_owner(&snapshot.stack) };
+    volume.find_record(&state).is_some_and(|record| stored.is_of(&state, record, &volume.name))
         || stored.is_allowed(&state, rights, action, &volume.name)
 }
 

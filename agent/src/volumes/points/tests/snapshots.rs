@@ -81,7 +81,9 @@ fn snapshots_become_plain_directories_and_fill_a_new_volume() {
         let node = create_wiki(disk);
         node.run("rm uploads/[678]");
         let old = node.describe();
-        node.take_snapshot("one", node.open(CancellationToken::new()));
+        let mut live = node.open(CancellationToken::new());
+        "wiki.volume-id.7".clone_into(&mut live.owner);
+        node.take_snapshot("one", live);
         migrate(&node);
 
         let (store, scratch) = (node.store(), node.volumes.join("scratch"));
@@ -93,6 +95,7 @@ fn snapshots_become_plain_directories_and_fill_a_new_volume() {
         assert_eq!(node.describe(), old);
 
         let listed = node.snapshots().list().unwrap();
+        assert_eq!(listed[0].stack, "wiki.volume-id.7");
         node.snapshots().unpack().unwrap();
         assert_eq!(node.snapshots().list().unwrap(), listed);
         node.run("cd ..; rm -r _data ../.points; mv snapshots/one/_data .");
