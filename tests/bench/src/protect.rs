@@ -29,8 +29,9 @@ pub struct ProtectArgs {
     #[arg(long, value_delimiter = ',', default_value = "1,10", value_parser = clap::value_parser!(u64).range(1..=100))]
     sizes: Vec<u64>,
 
-    /// Measure only the backups, the restore points, or the copies: snapshots, restores and moves
-    #[arg(long, value_parser = ["backups", "points", "copies"])]
+    /// Measure only the backups, the restore points, the point of an own build, or the copies: snapshots,
+    /// restores and moves
+    #[arg(long, value_parser = ["backups", "points", "own-build", "copies"])]
     only: Option<String>,
 }
 
@@ -78,7 +79,7 @@ impl Drop for Disk {
     }
 }
 
-/// Application with its database, on a cluster that has a repository.
+/// Application with its database.
 struct Wiki {
     disk: Disk,
     cluster: Cluster,
@@ -113,12 +114,17 @@ impl Wiki {
             create(wiki.tables.join(number.to_string()), TABLE_SIZE)?;
         }
         nix::unistd::syncfs(File::open(&wiki.disk.0)?)?;
-        let repository = wiki.cluster.path("repository");
-        fs::create_dir(&repository)?;
-        let password = wiki.cluster.write_file("password", "a password for the benchmark");
-        wiki.cluster.run_ok(&["backup", "--repository", &repository, "--password-file", &password]);
-        wiki.back_up();
         Ok(wiki)
+    }
+
+    /// Gives the cluster a repository, and makes the first backup.
+    fn add_repository(&self) -> Result<()> {
+        let repository = self.cluster.path("repository");
+        fs::create_dir(&repository)?;
+        let password = self.cluster.write_file("password", "a password for the benchmark");
+        self.cluster.run_ok(&["backup", "--repository", &repository, "--password-file", &password]);
+        self.back_up();
+        Ok(())
     }
 
     /// The database overwrites a page 20 times a second, and notes the time in hundredths of a second.
@@ -209,18 +215,21 @@ pub fn measure(args: &ProtectArgs, report: &mut Report) -> Result<()> {
     if is_wanted("copies") {
         copies::measure(args.rounds, report)?;
     }
+    if is_wanted("own-build") {
+        own_build::measure(&Wiki::start(/* gigabytes */ 0, args.rounds)?, args.rounds, report)?;
+    }
     if !is_wanted("backups") && !is_wanted("points") {
         return Ok(());
     }
     for &gigabytes in &args.sizes {
         let wiki = Wiki::start(gigabytes, args.rounds)?;
+        wiki.add_repository()?;
         let case = format!("{gigabytes} GB");
         if is_wanted("backups") {
             measure_backups(&wiki, args.rounds, &case, report)?;
         }
         if is_wanted("points") {
             measure_points(&wiki, args.rounds, &case, report)?;
-            own_build::measure(&wiki, args.rounds, &case, report)?;
         }
     }
     Ok(())

@@ -12,7 +12,7 @@ use wharf_tests::{fetch, import_hello};
 /// Published port of the built service on the only node.
 const ADDRESS: &str = "10.88.0.31:8081";
 
-pub(super) fn measure(wiki: &Wiki, rounds: u64, case: &str, report: &mut Report) -> Result<()> {
+pub(super) fn measure(wiki: &Wiki, rounds: u64, report: &mut Report) -> Result<()> {
     let cluster = &wiki.cluster;
     let base = import_hello(cluster, "base");
     let site = format!(
@@ -42,15 +42,17 @@ pub(super) fn measure(wiki: &Wiki, rounds: u64, case: &str, report: &mut Report)
         Ok((start.elapsed(), failed, output.contains("a restore point keeps wiki_tables")))
     };
     update(&[])?;
-    let (mut added, mut failures) = (Vec::new(), Vec::new());
+    let (mut plain, mut added, mut failures) = (Vec::new(), Vec::new(), Vec::new());
     for _ in 0..rounds {
         let (without, ..) = update(&[super::SKIP_POINT])?;
         let (with, failed, has_point) = update(&[])?;
         ensure!(has_point, "the plan of the own build names no point of the database");
+        plain.push(without);
         added.push(with.saturating_sub(without));
         failures.push(failed as f64);
     }
-    report_times(report, &format!("{case}: time that the point adds to an own build"), &added);
-    report_spread(report, &format!("{case}: failed requests during that update"), failures);
+    report_times(report, "own build without a restore point", &plain);
+    report_times(report, "time that the point adds to an own build", &added);
+    report_spread(report, "failed requests during that update", failures);
     Ok(())
 }
