@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use wharf_tests::{Cluster, Options, import_busybox};
+use wharf_tests::{Cluster, Options, import_busybox, wait_until};
 
 use crate::volume_limits::Disk;
 
@@ -115,4 +115,49 @@ fn an_update_starts_only_with_all_files_and_returns_on_a_full_disk() {
     let output = update();
     assert!(output.contains("no confirmed write is lost"), "{output}");
     assert_eq!(run("cd /db; md5sum *; stat -c %h *"), old);
+}
+
+/// Two applications, of which the second has more data than fits on the disk twice.
+const NEIGHBOURS: &str = r#"name: home
+x-server: &server
+  command: httpd -f -p 80
+  stop_signal: SIGKILL
+  deploy: {update_config: {monitor: 1s}}
+services:
+  blog: {<<: *server, image: 'BLOG', ports: ['8080:80'], volumes: ['pages:/pages']}
+  player: {<<: *server, image: 'PLAYER', ports: ['8081:80'], volumes: ['films:/films']}
+volumes:
+  pages:
+  films: {x-wharf-backup: {repository: 'REPOSITORY', secrets: {password: word}}}
+secrets: {word: {file: ./word}}
+"#;
+
+#[test]
+fn the_broken_repository_of_another_application_stops_no_update() {
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::with_real_disk() });
+    let _disk = Disk::mount_with_size(&cluster, "a1", "mkfs.ext4 -m 0", 200 << 20);
+    let repository = cluster.path("repository");
+    fs::create_dir(&repository).unwrap();
+    cluster.write_file("word", "word");
+    let [first, second] = ["1", "2"].map(|tag| import_busybox(&cluster, tag));
+    let stack = NEIGHBOURS.replace("REPOSITORY", &repository).replace("PLAYER", &first);
+    let write = |image: &str| cluster.write_file("stack.yaml", &stack.replace("BLOG", image));
+    cluster.run_ok(&["apply", "--yes", "-f", &write(&first)]);
+    cluster.run_ok(&["exec", "home/blog", "sh", "-ec", "echo first >/pages/title"]);
+    cluster.run_ok(&["exec", "home/player", "sh", "-ec", "yes | head -c 110000000 >/films/a.mp4"]);
+    fs::remove_dir_all(&repository).unwrap();
+    fs::write(&repository, "").unwrap();
+
+    let file = write(&second);
+    let plan = || {
+        let output = cluster.run(&["plan", "-f", &file]);
+        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        Vec::from_iter(text.split_whitespace()).join(" ")
+    };
+    wait_until("the plan has the films", 90, plan, |text| text.contains("a restore point keeps home_films"));
+    cluster.run_ok(&["apply", "--yes", "-f", &file]);
+    assert_eq!(cluster.run_line("exec home/blog cat /etc/version").trim(), "2");
+    let title = cluster.path("title");
+    cluster.run_line(&format!("cp --point 1 home_pages:/title {title}"));
+    assert_eq!(fs::read_to_string(title).unwrap(), "first\n");
 }

@@ -103,6 +103,16 @@ pub(super) fn update_copy(
     copy: &File,
     blocks: &mut BlockHashes,
 ) -> io::Result<(Bytes, u64)> {
+    update_copy_with(reader, copy, blocks, &mut |_| Ok(()))
+}
+
+/// Like [`update_copy`], and calls `count` with the size of each block that it has written.
+pub(super) fn update_copy_with(
+    reader: &BlockReader<'_>,
+    copy: &File,
+    blocks: &mut BlockHashes,
+    count: &mut dyn FnMut(u64) -> io::Result<()>,
+) -> io::Result<(Bytes, u64)> {
     blocks.split_off(&reader.size);
     let offsets = reader.list_blocks()?;
     // Writing the last block sets the size, unless the file ends with a hole.
@@ -122,6 +132,7 @@ pub(super) fn update_copy(
         copy.write_all_at(&data, offset)?;
         blocks.insert(offset, hash_block(&data));
         written += data.len() as u64;
+        count(data.len() as u64)?;
     }
     Ok((combine_hashes(reader.size, blocks), written))
 }

@@ -2,6 +2,7 @@
 //! the previous one, so the programs have to be paused only for the last.
 
 mod files;
+mod flusher;
 mod writer;
 
 use std::cell::RefCell;
@@ -98,6 +99,7 @@ impl Draft {
         })?;
         let entries = round.into_inner().entries;
         self.files.writer.finish()?;
+        self.files.flusher.finish()?;
         self.entries = entries;
         self.last_round = is_last.then_some(began);
         Ok(self.files.bytes)

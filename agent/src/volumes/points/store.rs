@@ -152,7 +152,8 @@ impl Store {
             .ok_or_else(|| io::Error::other(PointError::Missing(name.to_owned())))
     }
 
-    /// Stores a point as a needed one, after its files have reached the disk.
+    /// Stores a point as a needed one, after its files have reached the disk. That includes the live files:
+    /// after a power failure, one of them could otherwise have the version in the point, but older content.
     pub(super) fn write(&self, manifest: &Manifest) -> io::Result<()> {
         let name = &manifest.header.summary.name;
         rustix::fs::syncfs(File::open(&self.directory)?)?;

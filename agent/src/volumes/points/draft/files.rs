@@ -9,6 +9,7 @@ use std::sync::Arc;
 use tonic::codegen::Bytes;
 use wharf_image::rootfs::file_copy::FileHandle;
 
+use super::flusher::Flusher;
 use super::precedes;
 use super::writer::Writer;
 use crate::volumes::mirror::Version;
@@ -17,7 +18,7 @@ use crate::volumes::mirror::replica::clone_file;
 use crate::volumes::mirror::settling::has_exact_times;
 use crate::volumes::points::content::{
     BLOCK_SIZE, Known, TICK, combine_hashes, describe_content, has_changed_within, hash_file, is_settled,
-    read_blocks, update_copy,
+    read_blocks, update_copy_with,
 };
 use crate::volumes::points::copies::Copies;
 use crate::volumes::points::live::Live;
@@ -76,6 +77,7 @@ pub(super) struct Files {
     pub(super) store: Store,
     /// It precedes `pool`, because its thread has to end before that deletes the files.
     pub(super) writer: Writer,
+    pub(super) flusher: Flusher,
     pub(super) pool: Pool,
     pub(super) exempt: Exempt,
     /// By device and inode, so that a renamed directory costs nothing.
@@ -102,6 +104,7 @@ impl Files {
         let room = measure_room(&store.volumes)?;
         Ok(Files {
             writer: Writer::default(),
+            flusher: Flusher::new(store.directory.clone()),
             pool,
             known: if let Exempt::Saved(_) = exempt { Known::load(&store)? } else { Known::default() },
             exempt,
@@ -242,8 +245,11 @@ impl Files {
             (copy, BlockHashes::new(), 0)
         };
         self.claim(live, content.bytes.saturating_sub(present_bytes))?;
-        let (hash, written) =
-            update_copy(&read_blocks(file, content.size, &live.cancelled), &copy, &mut blocks)?;
+        // The copies for a backup never have to reach the disk.
+        let flushes = self.may_wait && !matches!(self.exempt, Exempt::Streamed(_));
+        let mut count = |bytes| if flushes { self.flusher.add(bytes) } else { Ok(()) };
+        let reader = read_blocks(file, content.size, &live.cancelled);
+        let (hash, written) = update_copy_with(&reader, &copy, &mut blocks, &mut count)?;
         self.bytes += written;
         Ok((Content { hash, ..content }, Some(blocks)))
     }

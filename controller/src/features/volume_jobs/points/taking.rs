@@ -9,7 +9,10 @@ use futures::future::try_join_all;
 use super::lead::shorten;
 use super::nodes::{OpenData, open_all, run_each, wrap};
 use crate::features::volume_jobs::{
-    Job, agent_job::find_step_failure, back_up_before_update, rounds::Rounds,
+    Job,
+    agent_job::find_step_failure,
+    back_up_before_update,
+    rounds::{Rounds, is_fresh},
 };
 use wharf_leader::releases::points::can_back_up;
 use wharf_model::{CopyMode, DataId, PointData, ids::Timestamp};
@@ -134,7 +137,10 @@ impl Copies {
         for (open, estimate) in all.into_iter().zip(&estimates) {
             let (entry, data) = (&open.entry, &open.entry.data);
             let has_repository = can_back_up(&state, data);
-            let neighbours = entries.iter().zip(&estimates).filter(|(other, _)| other.node == entry.node);
+            // Optional data gives way, so it does not send the application's own data to a backup.
+            let is_rival =
+                |other: &PointData| other.node == entry.node && (entry.is_optional() || !other.is_optional());
+            let neighbours = entries.iter().zip(&estimates).filter(|(other, _)| is_rival(other));
             let node_bytes = neighbours.fold(0, |sum, (_, other)| other.needed_bytes.saturating_add(sum));
             if entry.size_limit.is_some() && !estimate.omission.is_empty() {
                 omissions.push((data.clone(), anyhow!("{}", estimate.omission)));
@@ -185,10 +191,11 @@ impl Copies {
     pub(super) async fn run_rounds(mut self, job: &Job) -> Result<Self> {
         job.send_note("copying the data".to_owned());
         let mut rounds = Rounds::default();
+        let first = Instant::now();
         loop {
             let start = Instant::now();
             self.run_round().await?;
-            if !rounds.record(start.elapsed()) {
+            if is_fresh(first.elapsed()) || !rounds.record(start.elapsed()) {
                 return Ok(self);
             }
         }
@@ -241,24 +248,31 @@ impl Copies {
 }
 
 /// Names of the volumes that need a backup before their point.
-pub(super) struct Backups(Vec<Arc<str>>);
+pub(super) struct Backups {
+    names: Vec<Arc<str>>,
+    /// Those without which the point fails. The others are copied if they fit, and left out otherwise.
+    required: Vec<Arc<str>>,
+}
 
 pub(super) fn plan_backups(copies: &Copies) -> Option<Backups> {
     let lacking = copies.parts.iter().filter(|part| matches!(part.keeping, Keeping::LacksBackup));
-    let names: Vec<Arc<str>> = lacking.map(|part| part.open.entry.data.as_str().into()).collect();
-    (!names.is_empty()).then_some(Backups(names))
+    let entries = lacking.map(|part| &part.open.entry);
+    let get_name = |entry: &PointData| Arc::<str>::from(entry.data.as_str());
+    let names = Vec::from_iter(entries.clone().map(get_name));
+    let required = Vec::from_iter(entries.filter(|entry| !entry.is_optional()).map(get_name));
+    (!names.is_empty()).then_some(Backups { names, required })
 }
 
 impl Backups {
-    /// Makes ordinary backups. Only those of these volumes have to succeed, and not those that go with them.
+    /// Makes ordinary backups. Only the required ones have to succeed, and not those that go with them.
     pub(super) async fn create(self, job: &Job, created: Timestamp) -> Result<()> {
-        job.send_note(format!("making a backup of {}", self.0.join(", ")));
-        let (core, sessions, names) = (job.core.clone(), job.sessions.clone(), self.0.clone());
+        job.send_note(format!("making a backup of {}", self.names.join(", ")));
+        let (core, sessions, names) = (job.core.clone(), job.sessions.clone(), self.names);
         // A backup may have stopped tasks, so it runs to its end, even if the point is given up.
         let result =
             tokio::spawn(async move { back_up_before_update(&core, &sessions, &names).await }).await?;
         let state = job.core.published.state();
-        if self.0.iter().all(|name| find_backup(&state, name, created).is_some()) {
+        if self.required.iter().all(|name| find_backup(&state, name, created).is_some()) {
             return Ok(());
         }
         let reason = result.err().unwrap_or_else(|| anyhow!("the cluster has not recorded it"));
