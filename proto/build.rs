@@ -23,7 +23,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     .map(|name| format!("proto/wharf/v1/{name}.proto"));
     let files = [&files[..], &["proto/csi/v1/csi.proto".to_owned()]].concat();
     println!("cargo:rerun-if-changed=proto");
+    let descriptors = std::path::Path::new(&std::env::var("OUT_DIR")?).join("descriptors.bin");
     tonic_prost_build::configure()
+        .file_descriptor_set_path(descriptors)
         .bytes(".wharf.v1")
         .btree_map(".")
         // By far the largest of all objects. Without a box, a list of any objects would copy as many bytes

@@ -5,6 +5,7 @@
 //! * for clients: `control`, `certificates`, `gateway`, `engine` (Docker's API), `console`, `metrics`
 //! * for members of the cluster: `agent`, `registry`, `raft`
 //! * `identity`: joining and logging in; `compatibility`: refuses programs that are too old
+//! * `reflection`: describes the API to other programs
 //! * `tunnel`: carries a connection through a gRPC call
 //! * `write_batches`: sends small responses together
 
@@ -18,6 +19,7 @@ mod gateway;
 mod identity;
 pub(crate) mod metrics;
 mod raft;
+mod reflection;
 mod registry;
 pub(crate) mod server;
 mod tunnel;

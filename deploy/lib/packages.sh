@@ -81,6 +81,7 @@ write_documents() {
     "$bin/wharf" completion zsh >"$share/zsh/vendor-completions/_wharf"
     "$bin/wharf" completion fish >"$share/fish/vendor_completions.d/wharf.fish"
     install -m 644 README.md "$share/doc/wharf"
+    install -D -m 644 -t "$share/wharf/proto/wharf/v1" proto/proto/wharf/v1/*.proto
     gzip -9nc CHANGELOG.md >"$share/doc/wharf/changelog.gz"
     [ -z "${WHARF_PACKAGE_QUICK:-}" ] || return 0
     write_manual "$share/man"

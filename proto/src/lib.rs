@@ -68,6 +68,9 @@ pub const CONTEXT_REGISTRY_HEADER: &str = "wharf-context-registry";
 /// Header in which a client names the registry to which a controller carries its connection.
 pub const REGISTRY_HEADER: &str = "wharf-registry";
 
+/// Encoded `FileDescriptorSet` of all `.proto` files, for reflection.
+pub static DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
+
 /// Generated messages and services.
 #[allow(missing_docs, clippy::all, clippy::pedantic, rustdoc::all)]
 pub mod v1 {

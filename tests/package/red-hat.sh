@@ -30,7 +30,7 @@ find_agent() { run_on mc systemctl show --value --property MainPID wharf-agent; 
 # This removes Wharf from mc, so it comes last.
 test_red_hat() {
     local agent containers
-    equals "the RPM has the files of the Debian package" "$(run_on mc rpm --query --list wharf | grep -vxE '/usr/share/(doc/)?wharf(/monitoring)?' | sort)" \
+    equals "the RPM has the files of the Debian package" "$(run_on mc rpm --query --list wharf | grep -vxE '/usr/share/(doc/)?wharf(/monitoring|/proto(/wharf(/v1)?)?)?' | sort)" \
         "$(dpkg-deb --fsys-tarfile "$work"/1.0.2/*.deb | tar -tf - | sed -n 's/zsh.vendor-completions/zsh\/site-functions/; /[^/]$/s/^\.//p' | sort)"
     cp "$work"/1.0.2/*.rpm "$work/mc/root/root/wharf.rpm"
     agent=$(find_agent) containers=$(run_on mc pgrep -x httpd)

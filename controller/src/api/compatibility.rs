@@ -2,7 +2,7 @@
 //!
 //! Registries are not checked: those of feature levels 8 and 9 send the same messages.
 
-use tonic::Status;
+use tonic::{Request, Status};
 
 use wharf_model::level::Level;
 use wharf_proto::v1::{GetRequest, Kind, NodeDescription};
@@ -25,7 +25,12 @@ pub(super) fn check_agent(level: u32, description: Option<&NodeDescription>) -> 
 }
 
 /// Checks a client that reads objects. Clients below level 9 send no level.
-pub(super) fn check_client(request: &GetRequest) -> Result<(), Status> {
+pub(super) fn check_client(request: &Request<GetRequest>) -> Result<(), Status> {
+    // Other programs know no levels. Every release of `wharf` has sent the default user agent of tonic.
+    if request.metadata().get("user-agent").is_none_or(|agent| !agent.as_bytes().starts_with(b"tonic/")) {
+        return Ok(());
+    }
+    let request = request.get_ref();
     // Clients of level 9 send none either when they ask for the controllers' addresses. A request without a
     // kind gets an error of its own.
     if Level::is_compatible(request.level) || matches!(request.kind(), Kind::Controller | Kind::Unspecified) {

@@ -4,6 +4,7 @@
 //!   gets
 //! * `stacks`: changes of stacks and their services; `plan`: preview of a changed stack; `stack_spec`:
 //!   checks of a container's spec; `undo`: the return to an earlier release
+//! * `compose`: stacks that a request gives as a Compose file
 //! * `single_services`, `containers`, `restart`: one service, standalone container or task
 //! * `storage`, `networks`, `registries`: secrets, configs, volumes, networks and registries
 //! * `sops_keys`: the keys of stacks for files that SOPS has encrypted
@@ -23,6 +24,7 @@
 
 mod access;
 mod activation;
+mod compose;
 mod containers;
 mod deleted_volumes;
 mod drain_plan;

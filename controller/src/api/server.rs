@@ -31,6 +31,7 @@ use crate::{
         identity::IdentityService,
         metrics::{self, Collector, MetricsService},
         raft::RaftService,
+        reflection::add_reflection,
         registry::RegistryService,
         write_batches::BatchingStream,
     },
@@ -67,7 +68,9 @@ pub(crate) async fn serve(
     let console = Console::new(core.clone(), own_api, credentials.clone());
     let routes = features::ALL
         .iter()
-        .fold(list_client_services(&core), |routes, feature| feature.add_agent_service(routes, &core))
+        .fold(add_reflection(list_client_services(&core)), |routes, feature| {
+            feature.add_agent_service(routes, &core)
+        })
         .add_service(IdentityService::server(core.clone()))
         .add_service(CertificateApiServer::new(CertificateService { core: core.clone() }))
         .add_service(AgentApiServer::new(AgentService { core: core.clone() }))

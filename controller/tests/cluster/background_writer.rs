@@ -97,6 +97,7 @@ async fn write(
             expected_version: Some(0),
             changes: None,
             accepts_loss: false,
+            compose: None,
         };
         // Repeats the same request on alternating controllers until it is acknowledged.
         loop {

@@ -372,6 +372,7 @@ pub async fn apply(client: &mut Client, spec: v1::StackSpec) -> Result<v1::Write
         expected_version: None,
         changes: None,
         accepts_loss: false,
+        compose: None,
     };
     Ok(client.apply_stack(request).await?.into_inner())
 }

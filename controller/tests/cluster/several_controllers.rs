@@ -32,6 +32,7 @@ async fn any_controller_accepts_a_write_and_a_retry_is_executed_once() {
         expected_version: Some(0),
         changes: None,
         accepts_loss: false,
+        compose: None,
     };
     let first = follower.apply_stack(request.clone()).await.unwrap().into_inner();
     // Executing the request again would be a conflict, because the stack has a version now.

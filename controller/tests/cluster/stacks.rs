@@ -70,6 +70,7 @@ async fn errors_have_the_expected_status_codes() {
         expected_version: Some(version + 7),
         changes: None,
         accepts_loss: false,
+        compose: None,
     };
     assert_eq!(client.apply_stack(stale).await.unwrap_err().code(), Code::Aborted);
     let missing = v1::RemoveStackRequest {
@@ -157,6 +158,7 @@ async fn changes_of_one_service_keep_the_others_and_require_the_expected_version
         expected_version: Some(version),
         changes: changes(name),
         accepts_loss: false,
+        compose: None,
     };
     let refused = client.apply_stack(request("web", version + 1)).await.unwrap_err();
     assert_eq!(refused.code(), Code::Aborted);

@@ -133,6 +133,7 @@ impl Client {
             expected_version,
             changes: None,
             accepts_loss: false,
+            compose: None,
         };
         // Some clients give up after one attempt, which leaves operations with an unknown result. The others
         // retry.

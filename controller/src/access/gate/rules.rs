@@ -141,6 +141,9 @@ pub fn find_access_rule(path: &str) -> AccessRule {
         ("wharf.v1.AuditApi", "ReadAudit") => {
             AccessRule { callers: Callers::Admins, handler: Handler::ThisController }
         }
+        ("grpc.reflection.v1.ServerReflection" | "grpc.reflection.v1alpha.ServerReflection", _) => {
+            AccessRule { callers: Callers::Users, handler: Handler::ThisController }
+        }
         ("wharf.v1.NotifyApi", _) => AccessRule { callers: Callers::Users, handler: Handler::Leader },
         ("wharf.v1.ConsoleApi", "CreateLink") => {
             AccessRule { callers: Callers::Users, handler: Handler::Leader }

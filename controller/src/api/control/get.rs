@@ -16,7 +16,7 @@ use crate::{
 use wharf_proto::v1::{GetRequest, GetResponse, Kind, control_api_client::ControlApiClient};
 
 pub(super) async fn get(core: &Core, request: Request<GetRequest>) -> ApiResult<GetResponse> {
-    check_client(request.get_ref())?;
+    check_client(&request)?;
     if let Some(response) =
         ask_leader(core, &request, |mut leader, request| async move { leader.get(request).await }).await?
     {

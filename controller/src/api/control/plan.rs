@@ -2,6 +2,7 @@
 
 use tonic::Status;
 
+use super::compose;
 use crate::{
     access::{Call, audit::describe_command},
     core::propose::Committed,
@@ -16,7 +17,13 @@ use wharf_proto::v1::{PlanStackRequest, PlanStackResponse, PlannedOmission};
 use wharf_replicated::{command::Command, state::State};
 
 /// Returns what applying the requested spec would change, without changing anything.
-pub(super) async fn plan_stack(call: &Call, request: PlanStackRequest) -> Result<PlanStackResponse, Status> {
+pub(super) async fn plan_stack(
+    call: &Call,
+    mut request: PlanStackRequest,
+) -> Result<PlanStackResponse, Status> {
+    if let Some(file) = request.compose.take() {
+        return Box::pin(compose::plan(call, file, request)).await;
+    }
     let state = call.read_latest().await?.state;
     let (requester, images) = (call.to_requester(), NodeImages::for_call(call));
     if let Some(operation) = &request.operation {

@@ -43,7 +43,7 @@ pub(super) async fn watch(
     core: &Arc<Core>,
     request: Request<GetRequest>,
 ) -> ApiResult<ResponseStream<WatchResponse>> {
-    check_client(request.get_ref())?;
+    check_client(&request)?;
     // Only the leader knows the states of all controllers, so it answers requests for them.
     if let Some(responses) =
         ask_leader(core, &request, |mut leader, request| async move { leader.watch(request).await }).await?

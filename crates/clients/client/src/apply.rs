@@ -16,7 +16,9 @@ use crate::{
 };
 use std::{collections::BTreeMap, path::Path, time::Duration};
 use wharf_compose::{Diagnostic, Diagnostics, LoadInput, Loaded, OrphanSettings, Project, convert};
-use wharf_proto::v1::{ApplyStackRequest, Kind, PlanIntent, PlanStackResponse, Registry, StackSpec};
+use wharf_proto::v1::{
+    ApplyStackRequest, Kind, PlanIntent, PlanStackResponse, Registry, StackSpec, WriteResponse,
+};
 
 /// Name that the text of [`Stack::parse`] has in diagnostics.
 const FILE_NAME: &str = "compose.yaml";
@@ -193,27 +195,35 @@ impl Client {
     /// As [`Client::apply_stack`].
     pub async fn apply_stack_with(
         &self,
-        mut spec: StackSpec,
+        spec: StackSpec,
         planned_version: u64,
         accepts_loss: bool,
     ) -> Result<()> {
+        let request = ApplyStackRequest {
+            request_id: request_id(),
+            expected_version: Some(planned_version),
+            accepts_loss,
+            ..ApplyStackRequest::default()
+        };
+        self.send_stack(spec, request).await.map(drop)
+    }
+
+    /// Works as [`Client::apply_stack`], with the id and the options of `request`.
+    ///
+    /// # Errors
+    /// As [`Client::apply_stack`].
+    pub async fn send_stack(&self, mut spec: StackSpec, request: ApplyStackRequest) -> Result<WriteResponse> {
         let chunks =
             spec.project.as_mut().map(|project| std::mem::take(&mut project.chunks)).unwrap_or_default();
-        let expected_version = Some(planned_version);
         // The spec is sent without the contents of its files. The cluster either applies it, or responds with
-        // the digests of the chunks that it lacks. Those chunks are uploaded before the next attempt.
+        // the digests of the chunks that it lacks. Those chunks are uploaded before the next attempt. Such a
+        // response does not use up the id.
         for _ in 0..=MAX_UPLOADS {
-            let request = ApplyStackRequest {
-                request_id: request_id(),
-                spec: Some(spec.clone()),
-                expected_version,
-                changes: None,
-                accepts_loss,
-            };
+            let request = ApplyStackRequest { spec: Some(spec.clone()), ..request.clone() };
             let response =
                 self.write(request, |mut api, request| async move { api.apply_stack(request).await }).await?;
             if response.missing_chunks.is_empty() {
-                return Ok(());
+                return Ok(response);
             }
             self.upload_chunks(&spec.name, &chunks, &response.missing_chunks).await?;
         }

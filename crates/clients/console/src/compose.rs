@@ -3,6 +3,7 @@
 //! * `check` parses the text while the user types, and shows errors and warnings ("findings").
 //! * `plan` also decrypts secrets and pins images, and shows what would change.
 //! * `apply` does the same again, and applies the result only if it is what the user has seen in the plan.
+//! * `file` takes the same steps for a Compose file in a gRPC call.
 //!
 //! The server keeps no state between these requests. The form carries what is needed:
 //!
@@ -15,6 +16,7 @@
 //! ```
 
 mod draft;
+mod file;
 mod images;
 mod load;
 mod process;
@@ -41,6 +43,7 @@ use crate::{
 };
 pub(crate) use draft::Finding;
 use draft::{Draft, Edit};
+pub use file::plan_file;
 pub(crate) use images::pin_images;
 pub use process::{PARSER_COMMAND, run_parser};
 use process::{load_checked, parse_edit};
@@ -49,7 +52,7 @@ use process::{load_checked, parse_edit};
 pub(crate) async fn check(visitor: &Visitor, form: &Fields) -> Result<Reply> {
     let project =
         if form.get("path").is_empty() { None } else { recent::read_project(visitor, form).await? };
-    let draft = parse(visitor, &Edit { form: form.encode(), project }).await?;
+    let draft = parse(visitor, &Edit { form: form.encode(), project, ..Edit::default() }).await?;
     Ok(Reply::Show(render_findings(&draft.findings)))
 }
 
@@ -115,21 +118,27 @@ async fn prepare(visitor: &Visitor, form: &Fields, registry: Option<&str>) -> Re
     }
     let is_outdated =
         stored.as_ref().is_some_and(|stored| project::hash_shown(stored, stack, path) != form.get("shown"));
-    let edit = Edit { form: form.encode(), project: stored.map(Into::into) };
+    let edit = Edit { form: form.encode(), project: stored.map(Into::into), ..Edit::default() };
     let mut draft = parse(visitor, &edit).await?;
     if is_outdated {
         draft.findings.push(Finding::warning(
             "somebody has changed this file or the variables since you opened them; your text replaces those changes",
         ));
     }
+    complete(&client, edit, &mut draft, registry).await?;
+    Ok(draft)
+}
+
+/// Decrypts the secrets of a parsed edit, and pins its images to digests.
+async fn complete(client: &Client, edit: Edit, draft: &mut Draft, registry: Option<&str>) -> Result<()> {
     if draft.needs_key {
-        decrypt(&client, edit, &mut draft).await?;
+        decrypt(client, edit, draft).await?;
     }
     if !draft.has_errors() {
-        let findings = pin_images(visitor, &mut draft.spec, registry).await?;
+        let findings = pin_images(client, &mut draft.spec, registry).await?;
         draft.findings.extend(findings);
     }
-    Ok(draft)
+    Ok(())
 }
 
 /// Replaces the spec of `draft` by one in which the files that SOPS has encrypted are decrypted with the

@@ -28,5 +28,5 @@ mod server;
 mod stopping;
 
 pub use api::{Transport, Visitor};
-pub use compose::{PARSER_COMMAND, run_parser};
+pub use compose::{PARSER_COMMAND, plan_file, run_parser};
 pub use server::{answer, refuse_request};

@@ -116,6 +116,7 @@ async fn apply_changes(
         expected_version: Some(version),
         changes: Some(changed),
         accepts_loss: args.accept_loss,
+        compose: None,
     };
     client.write(request, async |mut api, request| api.apply_stack(request).await).await?;
     if args.detach {

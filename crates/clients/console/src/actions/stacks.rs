@@ -88,7 +88,7 @@ pub(super) async fn set_image(visitor: &Visitor, form: &Fields, registry: Option
         image.clone_into(&mut found.container.image);
     }
     // Resolve the tag to a digest, so that the comparison below also notices a new image under the same tag.
-    let findings = compose::pin_images(visitor, &mut changes, registry).await?;
+    let findings = compose::pin_images(&visitor.client(), &mut changes, registry).await?;
     if let Some(error) = findings.iter().find(|finding| finding.is_error) {
         return Err(Status::failed_precondition(format!("{}; nothing was changed", error.message)));
     }

@@ -1,6 +1,8 @@
 //! Input and result of parsing the text of the editor. They are Protobuf messages, because the parser runs in
 //! a child process.
 
+use std::collections::BTreeMap;
+
 use prost::Message;
 use wharf_compose::{Diagnostic, Severity};
 use wharf_proto::v1::{PlanIntent, Project, StackSpec};
@@ -14,6 +16,9 @@ pub(super) struct Edit {
     /// Stored files of the stack, of which the text replaces one. Absent if the text is the whole project.
     #[prost(message, optional, tag = "2")]
     pub(super) project: Option<Project>,
+    /// Variables with their exact values. They have precedence over those of the env file.
+    #[prost(btree_map = "string, string", tag = "3")]
+    pub(super) environment: BTreeMap<String, String>,
 }
 
 /// Stack that an [`Edit`] describes. It can only be used if no finding is an error.

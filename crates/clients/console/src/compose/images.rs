@@ -3,32 +3,32 @@
 
 use std::collections::BTreeSet;
 
+use wharf_client::Client;
 use wharf_client::images::{self, CurrentImages, ImageProblem, PreferredRegistry, ShortNames, list_unpinned};
 use wharf_client::step_images::{Refresh, pin_step_images};
 use wharf_proto::v1::{Kind, Registry, StackSpec};
 
 use super::draft::Finding;
-use crate::api::{Result, Visitor, list_request};
+use crate::api::{Result, list_request};
 
 /// Adds registries and digests to the images, and returns findings for the images that cannot be pinned.
 ///
 /// A short name, which has no registry, refers to `context_registry` (a setting of the visitor's client) if
 /// that registry has the image, and otherwise to the cluster's default registry.
 pub(crate) async fn pin_images(
-    visitor: &Visitor,
+    client: &Client,
     spec: &mut StackSpec,
     context_registry: Option<&str>,
 ) -> Result<Vec<Finding>> {
-    let client = visitor.client();
     let request = list_request(Kind::Registry);
     let (registries, current_images) =
-        tokio::try_join!(client.list::<Registry>(&request), CurrentImages::fetch(&client, &spec.name))?;
+        tokio::try_join!(client.list::<Registry>(&request), CurrentImages::fetch(client, &spec.name))?;
     let default_registry = images::find_default_registry(&registries);
     // Record the services with short names now, because the next steps add registries to them.
     let short_names = ShortNames::find(spec);
     if let Some(host) = context_registry {
         let preferred = PreferredRegistry { host, default_registry, built: BTreeSet::new() };
-        let problems = preferred.apply(images::list_images(spec), &current_images, &client).await;
+        let problems = preferred.apply(images::list_images(spec), &current_images, client).await;
         let describe = |ImageProblem { service, image, cause, .. }: &ImageProblem| {
             Finding::error(format!(
                 "service {service}: cannot check for {image}: {cause}; try again, or write the image with its registry"
@@ -43,8 +43,8 @@ pub(crate) async fn pin_images(
     // It is an error if a short name now resolves to another registry than before, where a stranger could own
     // that name.
     let mut problems = short_names.list_moves(spec, &current_images, &registries);
-    problems.extend(images::pin_images(list_unpinned(spec), &current_images, &client).await);
-    let steps = pin_step_images(&client, spec, default_registry, Refresh::Pinned, &client).await?;
+    problems.extend(images::pin_images(list_unpinned(spec), &current_images, client).await);
+    let steps = pin_step_images(client, spec, default_registry, Refresh::Pinned, client).await?;
     let warnings =
         steps.iter().map(|note| Finding::warning(format!("service {}: {}", note.service, note.text)));
     Ok(problems.iter().map(describe_problem).chain(warnings).collect())

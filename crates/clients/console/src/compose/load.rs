@@ -6,7 +6,7 @@
 //! * The user has pasted a text without a project. It is first checked alone, to find the stack's name and to
 //!   reject references to other files. It then becomes the only Compose file of a new project.
 
-use std::{io, path::Path};
+use std::{collections::BTreeMap, io, path::Path};
 
 use anyhow::anyhow;
 use wharf_client::{
@@ -34,7 +34,7 @@ const ROOT: &str = "/wharf-console";
 fn refuse_file() -> io::Error {
     io::Error::new(
         io::ErrorKind::NotFound,
-        "the console has no other files; write the content into the Compose file, or use: wharf apply",
+        "only this file was sent; write the content into the Compose file, or use: wharf apply",
     )
 }
 
@@ -64,8 +64,10 @@ pub(super) fn load_draft(edit: Edit) -> Result<Draft, Vec<Finding>> {
 /// ```
 pub(super) fn load_stack(edit: Edit) -> Result<(Stack, Vec<Finding>), Vec<Finding>> {
     let form = Fields::parse(edit.form.as_bytes());
-    if form.get("file").len() + form.get("variables").len() > MAX_FILE_BYTES {
-        return Err(fail("the file is larger than 1 MiB; use: wharf apply"));
+    let environment_bytes: usize =
+        edit.environment.iter().map(|(name, value)| name.len() + value.len()).sum();
+    if form.get("file").len() + form.get("variables").len() + environment_bytes > MAX_FILE_BYTES {
+        return Err(fail("the file is larger than 1 MiB with its variables; use: wharf apply"));
     }
     let (name, mut project) = match edit.project {
         Some(project) => (
@@ -73,7 +75,7 @@ pub(super) fn load_stack(edit: Edit) -> Result<(Stack, Vec<Finding>), Vec<Findin
             StoredProject::try_from(project).map_err(|error| fail(error.message))?,
         ),
         None => {
-            let name = check_single_text(&form)?;
+            let name = check_single_text(&form, &edit.environment)?;
             let project = StoredProject::new(&name);
             (name, project)
         }
@@ -92,6 +94,7 @@ pub(super) fn load_stack(edit: Edit) -> Result<(Stack, Vec<Finding>), Vec<Findin
     }
     write(&path, form.get("file"))?;
     let mut input = project.input(&name);
+    input.environment.extend(edit.environment);
     for (variable, value) in form.list("variable").zip(form.list("value")) {
         // The page does not show the stored value, so an empty field keeps it.
         if !value.is_empty() {
@@ -123,7 +126,7 @@ pub(super) fn load_stack(edit: Edit) -> Result<(Stack, Vec<Finding>), Vec<Findin
 }
 
 /// Checks that a text needs no files beside it, and returns the name of its stack.
-fn check_single_text(form: &Fields) -> Result<String, Vec<Finding>> {
+fn check_single_text(form: &Fields, environment: &BTreeMap<String, String>) -> Result<String, Vec<Finding>> {
     let read_file = |path: &Path| match path.strip_prefix(DIRECTORY).ok().and_then(Path::to_str) {
         Some(FILE_NAME) => Ok(form.get("file").as_bytes().to_vec()),
         Some(".env") => Ok(form.get("variables").as_bytes().to_vec()),
@@ -134,6 +137,7 @@ fn check_single_text(form: &Fields) -> Result<String, Vec<Finding>> {
         files: vec![FILE_NAME.into()],
         working_dir: DIRECTORY.into(),
         project_name,
+        environment: environment.clone(),
         ..LoadInput::default()
     };
     let project =
@@ -145,7 +149,7 @@ fn check_single_text(form: &Fields) -> Result<String, Vec<Finding>> {
     // none.
     if DIRECTORY.rsplit('/').next() == Some(&spec.name) {
         return Err(fail(
-            "the stack has no name; add a line such as `name: shop`, or enter one above the file",
+            "the stack has no name; add a line such as `name: shop`, or give the name beside the file",
         ));
     }
     check_paths(&spec).map_err(|error| fail(error.to_string()))?;
@@ -196,7 +200,7 @@ mod tests {
         let form = form_urlencoded::Serializer::new(String::new())
             .extend_pairs([("file", file), ("variables", "TAG=2\r\n")])
             .finish();
-        load_draft(Edit { form, project: None }).map_err(|errors| errors[0].message.clone())
+        load_draft(Edit { form, ..Edit::default() }).map_err(|errors| errors[0].message.clone())
     }
 
     #[test]
@@ -218,7 +222,7 @@ mod tests {
             let form = form_urlencoded::Serializer::new(String::new())
                 .extend_pairs([("stack", "shop"), ("path", path), ("file", text), ("variables", "")])
                 .finish();
-            load_draft(Edit { form, project: Some(project.clone().into()) })
+            load_draft(Edit { form, project: Some(project.clone().into()), ..Edit::default() })
         };
         let spec = edit("web.conf", "new\n").unwrap().spec;
         assert_eq!(spec.services["web"].template.clone().unwrap().container.unwrap().environment["A"], "1");
@@ -247,6 +251,7 @@ mod tests {
     fn nothing_refers_to_the_files_of_the_controller() {
         for (rest, expected) in [
             ("env_file: /etc/hostname}}", "wharf apply"),
+            ("init: true}}\ninclude: [/etc/hostname]", "wharf apply"),
             ("extends: {file: /etc/hostname, service: a}}}", "wharf apply"),
             ("secrets: [a]}}\nsecrets: {a: {file: /etc/hostname}}", "wharf apply"),
             ("volumes: ['./data:/data']}}", "relative path"),

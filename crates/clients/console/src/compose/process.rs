@@ -43,7 +43,9 @@ pub(super) async fn parse_edit(edit: &Edit) -> Result<Draft> {
         })?;
     let parsed = answer.and_then(|answer| Draft::decode(answer.as_slice()).ok());
     Ok(parsed.unwrap_or_else(|| {
-        Draft::from_errors(vec![Finding::error("this stack is too large for the console; use: wharf apply")])
+        Draft::from_errors(vec![Finding::error(
+            "this stack is too large to be parsed by a controller; use: wharf apply",
+        )])
     }))
 }
 
