@@ -128,16 +128,3 @@ pub fn format_micros(micros: u64) -> String {
         _ => format!("{:.1} s", micros as f64 / 1e6),
     }
 }
-
-/// Returns a warning that `what` may be incomplete, because `nodes` have not answered. Returns `None` if the
-/// list is empty.
-#[must_use]
-pub fn describe_missing_nodes(nodes: &[String], what: &str) -> Option<String> {
-    let subject = match nodes {
-        [] => return None,
-        [node] => format!("node {node} does"),
-        _ if nodes.len() <= 5 => format!("nodes {} do", nodes.join(", ")),
-        _ => format!("{} nodes, such as {}, do", nodes.len(), nodes[0]),
-    };
-    Some(format!("{subject} not answer, so {what} may be missing"))
-}

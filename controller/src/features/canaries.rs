@@ -106,7 +106,7 @@ async fn collect_measurements(
             }
         }
     };
-    let missing = ask_agents(sessions, state, nodes, &question, &mut add_node).await;
+    let missing = ask_agents(sessions, state, nodes, &question, &mut add_node).await.missing;
     let is_partial = missing.len() > asked / MISSING_DIVISOR;
     let find_sum = |service: &Service| sums.get(&find_key(service)).copied().unwrap_or_default();
     services.iter().map(|service| Measurements { is_partial, ..find_sum(service) }).collect()

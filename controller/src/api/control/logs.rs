@@ -77,7 +77,7 @@ async fn find_logs(
     state: &State,
     request: &LogsRequest,
 ) -> Result<RequestedLogs, Status> {
-    let find_removed = || removed::find_logs(sessions, state, call.rights(), &request.target);
+    let find_removed = || removed::find_logs(sessions, state, call.rights(), request);
     match ServiceOrTask::find(state, &request.target) {
         Ok(target) => {
             target.check(state, call.rights(), Action::Logs)?;

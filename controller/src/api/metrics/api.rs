@@ -1,25 +1,25 @@
 //! Collects the parts of a scrape: from each controller its own series, and through the leader the counters
 //! of all agents.
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
-use futures::{StreamExt, future::join_all, stream};
+use futures::future::join_all;
 use tokio::{
     sync::Mutex,
-    time::{Instant, timeout, timeout_at},
+    time::{Instant, timeout},
 };
 use tonic::{Request, Response, Status};
 
 use super::controllers::{describe_controller, format_controller_label};
 use crate::{
     core::Core,
-    leader::dispatcher::{Dispatcher, Sessions},
+    leader::{agent_queries::ask_agents_within, dispatcher::Dispatcher},
 };
 use wharf_identity::CredentialsCell;
 use wharf_metrics::{Labels, Page};
 use wharf_model::{Controller, ids::NodeId};
 use wharf_proto::v1::{
-    ClusterUsage, ControllerMetrics, GetMetricsRequest, ListProblemsRequest, NodeUsage, Problems,
+    ClusterUsage, ControllerMetrics, GetMetricsRequest, ListProblemsRequest, Problems,
     metrics_api_client::MetricsApiClient, metrics_api_server::MetricsApi, open_stream, stream_data::Data,
 };
 
@@ -31,8 +31,6 @@ const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for which scrapes share the counters of the agents, so that frequent scrapes cannot overload the
 /// agents.
 const USAGE_LIFETIME: Duration = Duration::from_secs(1);
-/// Number of agents that are asked at the same time.
-const PARALLEL_REQUESTS: usize = 256;
 /// Largest size of the counters of all nodes in bytes. A container needs about 200.
 const MAX_USAGE_BYTES: usize = 256 << 20;
 
@@ -104,27 +102,21 @@ impl Collector {
             return Some(usage.clone());
         }
         let state = self.core.published.state();
-        let deadline = Instant::now() + AGENTS_TIMEOUT;
         let responding: Vec<NodeId> =
             state.nodes().map(|node| node.id).filter(|id| sessions.is_responding(*id)).collect();
         let count = u32::try_from(responding.len()).unwrap_or(u32::MAX);
-        let answers = stream::iter(responding).map(|node| timeout_at(deadline, ask_agent(&sessions, node)));
-        let answers: Vec<_> = answers.buffer_unordered(PARALLEL_REQUESTS).collect().await;
-        // Agents that have timed out or failed are left out.
-        let nodes = answers.into_iter().filter_map(|answer| answer.unwrap_or(None)).collect();
+        let mut nodes = BTreeMap::new();
+        let mut add_answer = |node: NodeId, answer: Data| {
+            if let Data::Usage(usage) = answer {
+                nodes.insert(node.to_string(), *usage);
+            }
+        };
+        let question = open_stream::What::Usage(GetMetricsRequest::default());
+        // A scrape shows a missing node by the absence of its series.
+        ask_agents_within(AGENTS_TIMEOUT, &sessions, &state, responding, &question, &mut add_answer).await;
         let usage = ClusterUsage { nodes, sessions: count };
         *cached = Some((Instant::now(), usage.clone()));
         Some(usage)
-    }
-}
-
-/// Returns the id of a node with its counters, or `None` if the request fails.
-async fn ask_agent(sessions: &Sessions, node: NodeId) -> Option<(String, NodeUsage)> {
-    let mut stream =
-        sessions.open_stream(node, open_stream::What::Usage(GetMetricsRequest::default())).await.ok()?;
-    match stream.inbound.message().await.ok()??.data? {
-        Data::Usage(usage) => Some((node.to_string(), *usage)),
-        _ => None,
     }
 }
 

@@ -77,6 +77,7 @@ impl HistoryApi for HistoryService {
         // The agents filter their data by this list.
         query.readable = Some(list_readable_stacks(&state, &rights, Action::Read));
         let is_for_nodes = request.kind() == Kind::Node;
+        let names_nodes = is_for_nodes && !request.names.is_empty();
         // Choose the nodes to ask. Names of nodes select them directly. Names of services and routes are
         // passed on in the query, to the nodes that may have data for them.
         let nodes = match request.kind() {
@@ -109,7 +110,11 @@ impl HistoryApi for HistoryService {
             }
             sum.add(&query, part);
         };
-        let missing_nodes = ask_agents(&sessions, &state, nodes, &question, &mut add_answer).await;
+        let mut coverage = ask_agents(&sessions, &state, nodes, &question, &mut add_answer).await;
+        if !names_nodes {
+            coverage = coverage.add_removed(&state, query.since);
+        }
+        let missing_nodes = coverage.require_answer("measurements")?;
         Ok(Response::new(sum.finish(&query, missing_nodes)))
     }
 
@@ -129,6 +134,6 @@ impl HistoryApi for HistoryService {
         let name = request.into_inner().name;
         let state = self.0.published.state();
         check_names(std::slice::from_ref(&name))?;
-        Ok(Response::new(list_removed_logs(&sessions, &state, &rights, &name).await))
+        Ok(Response::new(list_removed_logs(&sessions, &state, &rights, &name, /* since */ 0).await))
     }
 }

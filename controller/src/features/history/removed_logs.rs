@@ -15,14 +15,17 @@ use wharf_replicated::{
 
 /// Largest number of logs in a list. The logs of the newest tasks are kept.
 const MAX_LOGS: usize = 5000;
+/// Milliseconds for which nodes keep these logs.
+const RETENTION: u64 = 7 * wharf_proto::history::DAY;
 
 /// Returns the logs that have this name and that the user may read, in the order of their tasks. An empty
-/// name means all.
+/// name means all. Nodes that were removed before `since` do not count as missing.
 pub(crate) async fn list_removed_logs(
     sessions: &Sessions,
     state: &State,
     rights: &Rights,
     name: &str,
+    since: u64,
 ) -> RemovedLogs {
     let readable = list_readable_stacks(state, rights, Action::Logs);
     let names = if name.is_empty() { Vec::new() } else { vec![name.to_owned()] };
@@ -41,7 +44,9 @@ pub(crate) async fn list_removed_logs(
         }
     };
     let question = What::RemovedLogs(RemovedLogsRequest { name: name.to_owned() });
-    let missing_nodes = ask_agents(sessions, state, nodes, &question, &mut add_answer).await;
+    let coverage = ask_agents(sessions, state, nodes, &question, &mut add_answer).await;
+    let since = since.max(state.now().0.saturating_sub(RETENTION));
+    let missing_nodes = coverage.add_removed(state, since).missing;
     RemovedLogs { logs: logs.into_values().collect(), missing_nodes }
 }
 

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use wharf_proto::{
     history::{DAY, DEPLOYMENT, HOUR, MAX_MARKS, MAX_POINTS, MAX_SERIES, MINUTE, RESOLUTIONS},
-    v1::{UsageHistory, UsageMark, UsagePoint, UsageQuery, UsageRequest, UsageSeries},
+    v1::{MissingNode, UsageHistory, UsageMark, UsagePoint, UsageQuery, UsageRequest, UsageSeries},
 };
 
 /// Lengths of steps in minutes.
@@ -77,7 +77,7 @@ impl UsageSum {
         }
     }
 
-    pub(super) fn finish(self, query: &UsageQuery, missing_nodes: Vec<String>) -> UsageHistory {
+    pub(super) fn finish(self, query: &UsageQuery, missing_nodes: Vec<MissingNode>) -> UsageHistory {
         let series = self.series.into_iter().map(|((name, stack), points)| UsageSeries {
             name,
             stack,

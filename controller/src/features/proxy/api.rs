@@ -4,18 +4,20 @@
 //! All users may list routes and certificates. The other methods are only for admins, which
 //! `access::gate::rules` enforces before they are called.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
-use futures::{StreamExt, stream};
 use tonic::{Request, Response, Status};
 
 use super::{RecordLock, pem::check_pair, renewal::store, settings};
 use crate::{
     access::{Call, refuse, views::listings, write},
     core::{Core, vault::ProxySecret},
-    leader::dispatcher::{Dispatcher, Sessions},
+    leader::{
+        agent_queries::ask_agents,
+        dispatcher::{Dispatcher, Sessions},
+    },
 };
-use wharf_leader::routing::Routing;
+use wharf_leader::routing::{Routing, runs_proxy};
 use wharf_model::{
     Issuer, ProxyRecord, SiteCertificate,
     ids::{NodeId, Timestamp},
@@ -32,12 +34,8 @@ use wharf_replicated::{access::Action, command::Command, state::State};
 use wharf_routes::host::parse_host;
 use wharf_units::format_utc;
 
-/// Longest wait for the log of a node.
-const LOG_TIMEOUT: Duration = Duration::from_secs(5);
 /// Largest number of lines from all nodes together.
 const MAX_LOG_LINES: u32 = 5000;
-/// Number of nodes that are asked at the same time.
-const PARALLEL_REQUESTS: usize = 64;
 
 /// Handles requests about routes.
 pub(crate) struct ProxyService {
@@ -199,8 +197,7 @@ impl ProxyApi for ProxyService {
         .map(Response::new)
     }
 
-    /// Returns the last lines of the access log of one node, or of all responding nodes. Nodes that do not
-    /// answer in time are left out.
+    /// Returns the last lines of the access log of one node, or of all nodes that run a proxy.
     async fn read_proxy_log(
         &self,
         request: Request<ReadProxyLogRequest>,
@@ -209,36 +206,30 @@ impl ProxyApi for ProxyService {
         let state = self.core.published.state();
         let sessions = self.find_sessions()?;
         let is_for_all = request.node.is_empty();
+        // A node that responds is asked even without a proxy, because it may have run one earlier.
         let nodes = state.nodes().filter(|node| {
-            if is_for_all { sessions.is_responding(node.id) } else { node.name == request.node }
+            if is_for_all {
+                sessions.is_responding(node.id) || runs_proxy(&state, node)
+            } else {
+                node.name == request.node
+            }
         });
-        let nodes: Vec<(NodeId, String)> = nodes.map(|node| (node.id, node.name.clone())).collect();
+        let nodes: Vec<NodeId> = nodes.map(|node| node.id).collect();
         if nodes.is_empty() && !is_for_all {
             return Err(missing_error("node", format!("{:.80}", request.node)));
         }
         // Each node gets an equal share of `MAX_LOG_LINES`, and at least one line.
         let node_count = u32::try_from(nodes.len()).unwrap_or(u32::MAX).clamp(1, MAX_LOG_LINES);
         request.tail = request.tail.min(MAX_LOG_LINES / node_count);
-        let sessions = &sessions;
-        let request = &request;
-        let answers = stream::iter(nodes).map(|(id, name)| async move {
-            let lines = tokio::time::timeout(LOG_TIMEOUT, read_log(sessions, id, request.clone())).await;
-            Some((name, lines.ok()??))
-        });
-        let answers: Vec<_> = answers.buffer_unordered(PARALLEL_REQUESTS).collect().await;
-        let log = ProxyLog { nodes: answers.into_iter().flatten().collect() };
-        if log.nodes.is_empty() && !is_for_all {
-            return Err(Status::failed_precondition(format!(
-                "the agent of {} is not connected, or too old",
-                request.node
-            )));
-        }
+        let mut log = ProxyLog::default();
+        let mut add_answer = |node: NodeId, answer: Data| {
+            if let Data::Bytes(lines) = answer {
+                log.nodes.insert(state.node_name(node), String::from_utf8_lossy(&lines).into_owned());
+            }
+        };
+        let question = open_stream::What::ProxyLog(request);
+        let coverage = ask_agents(&sessions, &state, nodes, &question, &mut add_answer).await;
+        log.missing_nodes = coverage.require_answer("requests")?;
         Ok(Response::new(log))
     }
-}
-
-async fn read_log(sessions: &Sessions, node: NodeId, request: ReadProxyLogRequest) -> Option<String> {
-    let mut stream = sessions.open_stream(node, open_stream::What::ProxyLog(request)).await.ok()?;
-    let Data::Bytes(lines) = stream.inbound.message().await.ok()??.data? else { return None };
-    Some(String::from_utf8_lossy(&lines).into_owned())
 }

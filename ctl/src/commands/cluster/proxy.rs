@@ -10,8 +10,9 @@ use crate::{
     stored_files::read_text,
 };
 use serde_json::Value;
+use wharf_proto::missing_nodes::describe_missing_nodes;
 use wharf_proto::v1::{
-    DnsRecords, ProxyDescription, ProxyLog, ProxyNode, ReadProxyLogRequest, SetProxyRequest,
+    DnsRecords, MissingNode, ProxyDescription, ProxyLog, ProxyNode, ReadProxyLogRequest, SetProxyRequest,
 };
 
 /// Runs a subcommand.
@@ -25,13 +26,21 @@ pub(crate) async fn run(client: &Client, command: ProxyCommand) -> Result<()> {
         ProxyCommand::Logs { node, problems, tail, output } => {
             let request =
                 ReadProxyLogRequest { node: node.unwrap_or_default(), tail, only_problems: problems };
-            print_log(
-                &client.call_proxy(async |mut api| api.read_proxy_log(request.clone()).await).await?,
-                tail as usize,
-                output,
-            )
+            let log = client.call_proxy(async |mut api| api.read_proxy_log(request.clone()).await).await?;
+            print_log(&log, tail as usize, output)?;
+            report_missing_nodes(&log.missing_nodes, output)
         }
     }
+}
+
+/// Names the nodes whose requests are missing. In JSON, they also get a last line of their own.
+fn report_missing_nodes(nodes: &[MissingNode], format: AuditFormat) -> Result<()> {
+    let Some(gap) = describe_missing_nodes(nodes, "requests") else { return Ok(()) };
+    eprintln!("wharf: {gap}");
+    if format == AuditFormat::Json {
+        print_json_line(&serde_json::json!({ "missing_nodes": nodes }))?;
+    }
+    Ok(())
 }
 
 async fn show(client: &Client, format: Format) -> Result<()> {

@@ -16,7 +16,7 @@ use std::{
     io::{Write, stderr, stdout},
 };
 use wharf_client::Transport;
-use wharf_proto::history::describe_missing_nodes;
+use wharf_proto::missing_nodes::describe_missing_nodes;
 use wharf_proto::v1::{LogEntry, LogsRequest, RemovedLogsRequest, history_api_client::HistoryApiClient};
 use wharf_units::text::clean_output_line;
 

@@ -10,7 +10,7 @@ use crate::{
     leader::dispatcher::Sessions,
 };
 use wharf_proto::{
-    history::describe_missing_nodes,
+    missing_nodes::describe_missing_nodes,
     v1::{LogsRequest, RemovedLog, RemovedLogs},
 };
 use wharf_replicated::{
@@ -29,12 +29,13 @@ pub(super) async fn find_logs(
     sessions: &Sessions,
     state: &State,
     rights: &Rights,
-    name: &str,
+    request: &LogsRequest,
 ) -> Result<RemovedLogs, Status> {
+    let name = request.target.as_str();
     if name.is_empty() || name.len() > MAX_NAME_LENGTH || rights.check_anywhere(Action::Logs).is_err() {
         return Ok(RemovedLogs::default());
     }
-    let mut found = list_removed_logs(sessions, state, rights, name).await;
+    let mut found = list_removed_logs(sessions, state, rights, name, request.since).await;
     select_named_logs(&mut found.logs, name)?;
     Ok(found)
 }

@@ -9,7 +9,8 @@ use std::{collections::BTreeMap, fmt::Write as _};
 use maud::{Markup, html};
 use wharf_proto::{
     display::format_bytes,
-    history::{DEPLOYMENT, MINUTE, describe_missing_nodes, format_micros},
+    history::{DEPLOYMENT, MINUTE, format_micros},
+    missing_nodes::describe_missing_nodes,
     v1::{Kind, UsageHistory, UsagePoint},
 };
 
@@ -337,7 +338,7 @@ fn render_numbers(unit: Unit, values: &[(u64, f64)]) -> Markup {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use wharf_proto::v1::{UsageMark, UsageSeries};
+    use wharf_proto::v1::{MissingNode, UsageMark, UsageSeries};
 
     fn create_history(points: &[(u64, f64)]) -> UsageHistory {
         let create =
@@ -352,7 +353,7 @@ mod tests {
         let mut history = create_history(&[(1, 0.5), (2, 1.5), (9, 1.0)]);
         let service = "<b>".to_owned();
         history.marks.push(UsageMark { at: 5 * MINUTE, kind: DEPLOYMENT.to_owned(), service, count: 0 });
-        history.missing_nodes.push("a2".to_owned());
+        history.missing_nodes.push(MissingNode { name: "a2".to_owned(), ..MissingNode::default() });
         let html =
             render_history(Kind::Service, &history, Limits { nano_cpus: 1_600_000_000, ..Limits::default() })
                 .into_string();

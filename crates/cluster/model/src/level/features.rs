@@ -456,6 +456,12 @@ impl Level {
     pub const CONTAINER_IMAGE_NAMES: Level = Level::TENTH;
 }
 
+/// Features of level 10 for queries.
+impl Level {
+    /// The record of a removed node has the time of its removal.
+    pub const NODE_REMOVAL_TIMES: Level = Level::TENTH;
+}
+
 /// Features of level 10 for host paths.
 impl Level {
     /// The default backups save a mounted directory that no container has written, or name it.

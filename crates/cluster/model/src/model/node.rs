@@ -68,6 +68,9 @@ pub struct RemovedNode {
     pub name: String,
     /// Last address of its machine.
     pub address: String,
+    /// Time of the removal, unless that was before `Level::NODE_REMOVAL_TIMES`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub removed: Option<Timestamp>,
 }
 
 impl Node {

@@ -100,6 +100,12 @@ impl Domain for AtLevel {
 /// Gives the fields that `event` has written their default values, if the level does not have them.
 fn clear_newer_fields(state: &mut State, event: &Event) {
     let level = state.level;
+    if matches!(event, Event::NodeRemoved { .. })
+        && level < Level::NODE_REMOVAL_TIMES
+        && let Some(node) = state.removed_nodes.back_mut()
+    {
+        Arc::make_mut(node).removed = None;
+    }
     match event {
         Event::DirectoryAssigned { .. } | Event::DirectoryReleased { .. } if level < Level::PATH_HOMES => {
             state.paths.clear();

@@ -24,6 +24,11 @@ impl State {
         self.removed_nodes.iter().rev().find(|node| node.id == id)
     }
 
+    /// Returns the records of the removed nodes, oldest first.
+    pub fn removed_nodes(&self) -> impl Iterator<Item = &Arc<RemovedNode>> {
+        self.removed_nodes.iter()
+    }
+
     /// Returns the record of a node's drain after a change of its availability.
     fn find_next_drain(&self, id: NodeId, availability: Availability, is_paced: bool) -> Option<Drain> {
         if is_paced {
@@ -49,7 +54,12 @@ impl State {
     fn record_removal(&mut self, node: &Node) {
         let name = node.name.clone();
         let address = node.description.address.clone();
-        self.removed_nodes.push_back(Arc::new(RemovedNode { id: node.id, name, address }));
+        self.removed_nodes.push_back(Arc::new(RemovedNode {
+            id: node.id,
+            name,
+            address,
+            removed: Some(self.now),
+        }));
         if self.removed_nodes.len() > MAX_REMOVED_NODES {
             self.removed_nodes.pop_front();
         }

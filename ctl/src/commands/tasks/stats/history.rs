@@ -12,7 +12,8 @@ use crate::{
 use wharf_client::{MAX_MESSAGE_BYTES, Transport};
 use wharf_proto::{
     display::format_bytes,
-    history::{MAX_SERIES, RESTART, describe_missing_nodes, format_micros},
+    history::{MAX_SERIES, RESTART, format_micros},
+    missing_nodes::describe_missing_nodes,
     v1::{
         Kind, UsageHistory, UsageMark, UsagePoint, UsageRequest, UsageSeries,
         history_api_client::HistoryApiClient,
