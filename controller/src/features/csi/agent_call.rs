@@ -62,7 +62,7 @@ fn create_request(core: &Core, volume: &Volume, call: &Call) -> Result<CsiCall> 
             Request::CreateSnapshot(CsiCreateSnapshot { parameters: choose_snapshot_options(&volume.spec) })
         }
         Action::Create { origin, place, .. } => {
-            let default_fs_type = choose_default_fs_type(&core.published.state(), volume, &origin).to_owned();
+            let default_fs_type = choose_default_fs_type(volume, &origin).to_owned();
             let snapshot =
                 if let CsiOrigin::FromSnapshot(snapshot) = origin { snapshot } else { String::new() };
             Request::CreateVolume(CsiCreateVolume {

@@ -294,17 +294,16 @@ fn a_volume_that_exists_with_earlier_settings_is_not_forgotten() {
 }
 
 #[test]
-fn names_and_file_systems_change_only_for_new_volumes_of_the_sixth_level() {
+fn names_change_only_for_new_volumes_of_the_sixth_level() {
     for (level, prefix, default) in [(Level::FIFTH, "wharf-shop-data-", ""), (Level::SIXTH, "pvc-", "ext4")] {
         let mut world = World::with_nodes(1);
         world.propose(Command::RaiseLevel { to: level }).unwrap();
         let mut rig = Rig::in_world(world);
         apply(&mut rig, 1, None).unwrap();
         let choose = |rig: &Rig, origin| {
-            csi::choose_default_fs_type(&rig.world.state, rig.world.state.volume(VOLUME).unwrap(), &origin)
-                .to_owned()
+            csi::choose_default_fs_type(rig.world.state.volume(VOLUME).unwrap(), &origin).to_owned()
         };
-        assert_eq!(choose(&rig, CsiOrigin::Empty), default);
+        assert_eq!(choose(&rig, CsiOrigin::Empty), "ext4");
         rig.world.propose(Command::RaiseLevel { to: Level::SIXTH }).unwrap();
         // The driver of the rig accepts no default, so a restored volume must not get one either.
         assert_eq!(choose(&rig, CsiOrigin::FromSnapshot("id".to_owned())), "");

@@ -185,7 +185,7 @@ fn a_container_takes_a_port_of_the_proxies_only_on_its_node() {
 fn an_upgrade_leaves_the_labels_of_containers_to_traefik() {
     let mut world = World::with_nodes(1);
     world.propose(Command::RaiseLevel { to: Level::FIFTH }).unwrap();
-    assert_eq!(start_container(&mut world, "web", BARE, |_| {}).table.routes, []);
+    start_container(&mut world, "web", BARE, |_| {});
     world.propose(Command::RaiseLevel { to: Level::SIXTH }).unwrap();
     assert_eq!(Routing::derive(&world.state).table.routes, []);
     change_settings(&mut world, |settings| settings.ignores_traefik_labels = false);

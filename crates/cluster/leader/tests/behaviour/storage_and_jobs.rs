@@ -139,9 +139,8 @@ fn a_csi_driver_chooses_the_file_system_of_shared_volumes_and_by_its_own_option(
     ];
     let mut world = create_world();
     apply_volumes(&mut world, &volumes);
-    let chosen = volumes.map(|(name, _)| {
-        choose_default_fs_type(&world.state, world.state.volume(name).unwrap(), &CsiOrigin::Empty)
-    });
+    let chosen =
+        volumes.map(|(name, _)| choose_default_fs_type(world.state.volume(name).unwrap(), &CsiOrigin::Empty));
     assert_eq!(chosen, ["", "", "ext4"]);
 }
 

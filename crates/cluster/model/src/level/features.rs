@@ -111,8 +111,6 @@ impl Level {
     pub const CLUSTER_RESTORE_TIMES: Level = Level::SIXTH;
     /// New volumes are named `pvc-UUID-NAME` in their CSI driver, like those of Kubernetes.
     pub const CSI_VOLUME_KEYS: Level = Level::SIXTH;
-    /// A CSI volume that may be a disk is created with a default file system.
-    pub const CSI_DEFAULT_FS_TYPE: Level = Level::SIXTH;
 }
 
 /// Features of level 7.
@@ -476,8 +474,6 @@ impl Level {
     pub const CREDIBLE_DELETED_VOLUMES: Level = Level::TENTH;
     /// A user who is reset counts as new, so that a rotation of the authority does not wait for the new code.
     pub const RESET_USERS_ARE_NEW: Level = Level::TENTH;
-    /// A user gives a service the image of another stack only with a permit.
-    pub const OWNED_IMAGES: Level = Level::TENTH;
     /// Ports of databases are open only to the cluster's machines, and nodes report their firewalls.
     pub const PRIVATE_PORTS: Level = Level::TENTH;
 }

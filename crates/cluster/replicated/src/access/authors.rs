@@ -116,7 +116,7 @@ pub fn record_undo_author(state: &State, rights: &Rights, rollback: &mut Rollbac
 /// # Errors
 /// When such a spec does not name a user.
 pub fn check_authorship(state: &State, rights: &Rights, command: &Command) -> Result<(), Refusal> {
-    if rights.is_admin() || state.level() < Level::AUTHORS {
+    if rights.is_admin() {
         return Ok(());
     }
     let is_covered = |name: &ServiceName, spec: &ServiceSpec| {

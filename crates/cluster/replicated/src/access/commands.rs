@@ -17,7 +17,7 @@ use crate::state::State;
 use std::{collections::BTreeMap, sync::Arc};
 use wharf_model::{
     ContainerSpec, FileKind, Mode, RUN_STACK, Service, ServiceName, ServiceSpec, StackSpec,
-    expand::list_used_labels, find_owner, ids::TaskId, image_registry, level::Level,
+    expand::list_used_labels, find_owner, ids::TaskId, image_registry,
 };
 
 /// Recognizes an update that only scales or restarts a service, which needs a weaker role than a deployment.
@@ -178,10 +178,7 @@ impl<'a> User<'a> {
         let stack = find_service_owner(name, spec);
         for image in container.list_images() {
             check_registry_call(state, rights, image_registry(image))?;
-            // The state machine of earlier levels makes this check too, and must decide as it did.
-            if state.level() >= Level::OWNED_IMAGES {
-                check_image_read(state, rights, ImageRead::Pull(image))?;
-            }
+            check_image_read(state, rights, ImageRead::Pull(image))?;
         }
         if let Some(gained) = find_socket_rights(state, container).filter(|gained| !rights.includes(gained)) {
             return Err(Refusal::new(format!(

@@ -116,16 +116,15 @@ impl<'a> Subject<'a> {
     pub(super) fn check_creation(self, state: &State, rights: &Rights, stack: &str) -> Result<(), Refusal> {
         rights.check_creation(stack)?;
         if let Some(owner) = self.find_owner_for_use(state) {
-            if !rights.allows(Action::Deploy, owner) && self.may_be_left_by(state, stack) {
+            if rights.allows(Action::Deploy, owner) {
+                return Ok(());
+            }
+            if self.may_be_left_by(state, stack) {
                 let purpose = "data that a node has listed may be another stack's, so using it";
                 return check_privileges(state, stack, purpose, &[self.to_privilege()]);
             }
-            // The state stores some refusals, so their text depends on the level.
-            if !rights.allows(Action::Deploy, owner) && state.level() >= Level::STORED_AUTHORITY {
-                let owner = describe_stack(rights, owner);
-                return Err(self.explain(&format!("the name is taken by {owner}: choose another one")));
-            }
-            return rights.check_owner(Action::Deploy, owner).map_err(|refusal| self.explain(&refusal.0));
+            let owner = describe_stack(rights, owner);
+            return Err(self.explain(&format!("the name is taken by {owner}: choose another one")));
         }
         let name = self.get_kind_and_name().1;
         // Only controllers give a secret or config a name with a slash, so no other stack can claim such a

@@ -1,8 +1,7 @@
 //! Default settings for CSI drivers. In Kubernetes, the manifests of a driver supply them.
 
-use crate::state::State;
 use std::collections::BTreeMap;
-use wharf_model::{CsiOrigin, CsiScope, Volume, VolumeSpec, level::Level};
+use wharf_model::{CsiOrigin, CsiScope, Volume, VolumeSpec};
 
 /// File system of new disks. Without one, Ceph's driver makes ext2, which has no journal.
 const DEFAULT_FS_TYPE: &str = "ext4";
@@ -15,7 +14,7 @@ const CLUSTER_OPTION: &str = "clusterID";
 /// Only disks need a file system, but CSI does not tell disks from shared directories. So if the driver
 /// rejects the file system, the agent repeats the request without it.
 #[must_use]
-pub fn choose_default_fs_type<'a>(state: &State, volume: &'a Volume, origin: &CsiOrigin) -> &'a str {
+pub fn choose_default_fs_type<'a>(volume: &'a Volume, origin: &CsiOrigin) -> &'a str {
     if *origin != CsiOrigin::Empty {
         // A volume that is restored from a snapshot contains the file system of the present volume.
         let handle = volume.csi.as_ref().and_then(|csi| csi.storage.handle.as_ref());
@@ -27,11 +26,7 @@ pub fn choose_default_fs_type<'a>(state: &State, volume: &'a Volume, origin: &Cs
     // Several drivers have an option such as `fsType`. A default in the request would override it.
     let is_chosen = spec.is_some_and(|spec| !spec.fs_type.is_empty())
         || volume.spec.options.keys().any(|key| key.to_ascii_lowercase().ends_with("fstype"));
-    if may_be_disk && !is_chosen && state.level() >= Level::CSI_DEFAULT_FS_TYPE {
-        DEFAULT_FS_TYPE
-    } else {
-        ""
-    }
+    if may_be_disk && !is_chosen { DEFAULT_FS_TYPE } else { "" }
 }
 
 /// Returns the parameters for the snapshots of a volume. The volume's own `driver_opts` are not passed on,

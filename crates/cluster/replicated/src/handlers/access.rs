@@ -148,10 +148,8 @@ pub(crate) fn remove(kind: AccessKind, name: &str) -> Handler<'_> {
 fn derive_record(state: &State, name: &str, value: AccessValue) -> Event {
     // A CA rotation waits for the accounts that were created before it. So a token with a new secret, and a
     // user with a new code, get a new time of creation.
-    let is_reset = |stored: &AccessValue| {
-        has_new_token_text(stored, &value)
-            || (state.level() >= Level::RESET_USERS_ARE_NEW && has_new_user_id(stored, &value))
-    };
+    let is_reset =
+        |stored: &AccessValue| has_new_token_text(stored, &value) || has_new_user_id(stored, &value);
     let stored = state.access_record(value.kind(), name).filter(|stored| !is_reset(&stored.value));
     let created = stored.map_or(state.now(), |stored| stored.created);
     // The version is never 0, because an expected version of 0 stands for a missing record.

@@ -2,7 +2,7 @@
 
 use crate::{event::Event, state::State};
 use std::{collections::BTreeSet, sync::Arc};
-use wharf_model::{Acceptance, Deployment, DesiredState, Source, level::Level};
+use wharf_model::{Acceptance, AccessValue, AccountKind, Deployment, DesiredState, Source, level::Level};
 
 /// Returns the events of a command as the level of `state` has them. `state` is from before the command.
 pub(crate) fn lower_events(state: &State, mut events: Vec<Event>) -> Vec<Event> {
@@ -70,8 +70,8 @@ fn clear_newer_fields(state: &State, event: &mut Event) {
         Event::NodeRegistered { node } if level < Level::ENCRYPTION_OUTSIDE_SITE => {
             node.encrypts_outside_site = false;
         }
-        // A token with a new text keeps its time of creation.
-        Event::AccessStored { record } if level < Level::LOCKOUT_TRACKING => {
+        // An account that is reset keeps its time of creation.
+        Event::AccessStored { record } if level < find_reset_level(&record.value) => {
             if let Some(stored) = state.access_record(record.value.kind(), &record.name) {
                 Arc::make_mut(record).created = stored.created;
             }
@@ -100,6 +100,14 @@ fn clear_newer_fields(state: &State, event: &mut Event) {
             clear_details(deployment);
         }
         _ => {}
+    }
+}
+
+/// Returns the first level at which the reset of a record gives it a new time of creation.
+fn find_reset_level(value: &AccessValue) -> Level {
+    match value {
+        AccessValue::Account(account) if account.kind == AccountKind::User => Level::RESET_USERS_ARE_NEW,
+        _ => Level::LOCKOUT_TRACKING,
     }
 }
 

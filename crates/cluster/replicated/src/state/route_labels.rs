@@ -4,7 +4,7 @@
 use super::{State, domain::get_mut};
 use crate::event::NewRollout;
 use std::sync::Arc;
-use wharf_model::{Service, ServiceSpec, ids::ServiceId, level::Level};
+use wharf_model::{Service, ServiceSpec, ids::ServiceId};
 use wharf_routes::labels::{
     Declarations, LIMITED_LABEL, Labels, ROUTE_LABEL, Router, has_route_labels, is_traefik_label, read_labels,
 };
@@ -25,12 +25,7 @@ pub fn read_declarations(name: &str, spec: &ServiceSpec, reads_traefik: bool) ->
 
 /// Returns the services whose labels may declare something, oldest first.
 pub fn list_declaring_services(state: &State) -> impl Iterator<Item = &Arc<Service>> {
-    // Runs have routes only from feature level 6 on. When the level rises, the cluster decides whether the
-    // labels of existing containers are meant for a Traefik that is still in use.
-    let serves_containers = state.level() >= Level::CONTAINER_ROUTES;
-    state.services().filter(move |service| {
-        !service.removing && (serves_containers || !service.is_run()) && may_have_routes(&service.spec)
-    })
+    state.services().filter(|service| !service.removing && may_have_routes(&service.spec))
 }
 
 /// Returns whether a spec has route labels that count.

@@ -19,8 +19,7 @@ impl State {
     /// have its fixed addresses itself.
     #[must_use]
     pub fn can_own_addresses(&self, spec: &ServiceSpec) -> bool {
-        self.level() >= Level::OWN_FIXED_ADDRESSES
-            && matches!(spec.mode, Mode::Replicated { replicas: 0 | 1 })
+        matches!(spec.mode, Mode::Replicated { replicas: 0 | 1 })
             && spec.scale.is_none()
             && (spec.update.order == Order::StopFirst || spec.template.container.writes_data())
     }

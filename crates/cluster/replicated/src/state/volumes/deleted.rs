@@ -11,7 +11,7 @@ use crate::{
 };
 use std::{fmt, sync::Arc};
 use wharf_model::{
-    Custody, DeletedVolume, DeletionNews, DeletionOrder, Volume, find_volume_owner, ids::NodeId, level::Level,
+    Custody, DeletedVolume, DeletionNews, DeletionOrder, Volume, find_volume_owner, ids::NodeId,
 };
 
 /// Reason why the deletion of a volume erases data at once.
@@ -21,8 +21,6 @@ pub enum KeepObstacle {
     Driver(String),
     /// The volume only mounts files that are elsewhere, and stay there.
     Mount,
-    /// The feature level is too low.
-    OldControllers,
     /// The agent of the node with this name keeps no deleted volumes.
     OldAgent(String),
     /// An earlier command has begun to erase it.
@@ -34,7 +32,6 @@ impl fmt::Display for KeepObstacle {
         match self {
             KeepObstacle::Driver(driver) => write!(f, "its driver {driver} deletes the data at once"),
             KeepObstacle::Mount => f.write_str("it only mounts files that are elsewhere"),
-            KeepObstacle::OldControllers => f.write_str("the controllers are too old to keep its data"),
             KeepObstacle::OldAgent(node) => write!(f, "the agent of {node} is too old to keep its data"),
             KeepObstacle::Erasing => f.write_str("it is being erased already"),
         }
@@ -61,9 +58,6 @@ impl State {
         }
         if !volume.spec.is_directory() || volume.find_origin().is_some() {
             return Some(KeepObstacle::Mount);
-        }
-        if self.level() < Level::DELETED_VOLUMES {
-            return Some(KeepObstacle::OldControllers);
         }
         if volume.removing {
             return Some(KeepObstacle::Erasing);
