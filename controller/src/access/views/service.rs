@@ -400,7 +400,7 @@ pub fn convert_service(state: &State, service: &model::Service) -> v1::Service {
         unplaceable: is_unplaceable,
         scaling: service.spec.scale.is_some().then(|| Box::new(convert_scaling(&service.scaling))),
         activity: state.activity(service).to_string(),
-        stopped: service.find_stop_time().map_or(0, |since| since.0),
+        stopped: service.stop.map_or(0, |stop| stop.since.0),
         awaits_dependency,
         open_database_ports: state
             .list_open_database_ports(&service.name, &service.spec)

@@ -71,7 +71,7 @@ fn convert_stack(state: &State, stack: &model::Stack, with_counts: bool) -> v1::
     for service in state.services_of(&stack.name) {
         let counts = count_tasks(state, service);
         view.services.push(service.name.to_string());
-        if service.find_stop_time().is_some() {
+        if service.stop.is_some() {
             view.stopped += 1;
             continue;
         }

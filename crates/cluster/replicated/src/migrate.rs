@@ -8,6 +8,7 @@ use crate::{
     event::Event,
     handlers::{networks::encryption::derive_range_change, releases::recording::record_existing_stacks},
     peer_paths::SITE_LABEL,
+    replay::stop_labels,
     state::State,
 };
 use std::{
@@ -40,6 +41,7 @@ const MIGRATIONS: &[(Level, Migration)] = &[
     (Level::PRIVATE_PORTS, Migration::Fields(State::record_inherited_ports)),
     (Level::DATA_IDENTITIES, Migration::Fields(identities::migrate)),
     (Level::ENCRYPTION_WITHIN_SITE, Migration::Events(|state, _| keep_plain_sites(state))),
+    (Level::CONVERTED_STOPS, Migration::Events(|state, _| stop_labels::convert(state))),
 ];
 
 fn list_migrations(from: Level, to: Level) -> impl Iterator<Item = &'static Migration> {

@@ -10,6 +10,7 @@
 //! * `trials`: deployments from Git without releases
 //! * `placements`, `slot_claims`: where and when a task may run
 //! * `addresses`, `port_numbers`: what a service gets in a network
+//! * `stop_labels`: stops that are part of a spec
 //! * `points`: plans of restore points
 //! * `authors`, `wording`: stored authors, and texts of stored refusals
 //! * `recovery`: the restore of a cluster
@@ -32,6 +33,7 @@ pub(crate) mod rollbacks;
 mod services;
 mod slot_claims;
 mod slots;
+pub(crate) mod stop_labels;
 mod tasks;
 pub(crate) mod trials;
 mod volume_removal;

@@ -16,6 +16,7 @@ use wharf_model::{
     Availability, Condition, ExecutionState, RestartCondition, RolloutState, ScalePolicy, Schedule,
     ServiceSpec, Slot, Switch, Task,
     ids::{Millis, NodeId},
+    level::Level,
 };
 use wharf_replicated::{backup::find_service_without_task, command::Command};
 
@@ -143,23 +144,31 @@ fn no_schedule_and_no_request_starts_a_stopped_service() {
 }
 
 #[test]
-fn a_service_that_an_earlier_console_has_stopped_is_shown_so_and_starts() {
-    let mut world = World::at_newest_level(1);
+fn a_stop_by_a_label_becomes_an_ordinary_stop_at_the_upgrade() {
     let create = |replicas: u32, former: &str| {
         let mut spec = replicated("web:1", replicas);
         spec.labels.insert("wharf.stopped".to_owned(), former.to_owned());
         spec
     };
-    let services =
-        vec![("web", create(0, "2")), ("scaled", create(1, "3")), ("odd", create(0, "4000000000"))];
-    world.apply("shop", services).unwrap();
-    world.run_for(60_000);
-    let names = ["shop/web", "shop/scaled", "shop/odd"];
-    assert_eq!(names.map(|name| world.service(name).find_stop_time().is_some()), [true, false, false]);
+    for (level, is_converted) in [(Level::NINTH, false), (Level::NEWEST, true)] {
+        let mut world = World::with_nodes(1);
+        world.propose(Command::RaiseLevel { to: Level::NINTH }).unwrap();
+        let services =
+            vec![("web", create(0, "2")), ("scaled", create(1, "3")), ("odd", create(0, "4000000000"))];
+        world.apply("shop", services).unwrap();
+        world.run_for(60_000);
+        world.propose(Command::RaiseLevel { to: level }).unwrap();
+        world.run_for(60_000);
+        let names = ["shop/web", "shop/scaled", "shop/odd"];
+        assert_eq!(names.map(|name| world.service(name).stop.is_some()), [is_converted, false, false]);
+        assert_eq!(world.service("shop/web").spec.labels.is_empty(), is_converted);
+        assert_eq!(names.map(|name| world.running(name).len()), [0, 1, 0]);
 
-    switch(&mut world, &[], Switch::Start);
-    assert_eq!(names.map(|name| world.running(name).len()), [2, 1, 0]);
-    assert!(world.service("shop/web").spec.labels.is_empty());
+        switch(&mut world, &[], Switch::Start);
+        world.run_for(60_000);
+        assert_eq!(names.map(|name| world.running(name).len()), [2, 1, 0]);
+        assert!(world.service("shop/web").spec.labels.is_empty());
+    }
 }
 
 #[test]

@@ -446,6 +446,8 @@ impl Level {
     pub const DEFAULT_RESTARTS: Level = Level::TENTH;
     /// A restart or a run that a user asks for takes the new contents of replaced secrets and configs.
     pub const REPLACED_FILES: Level = Level::TENTH;
+    /// A stop that a console has written into a label becomes an ordinary stop.
+    pub const CONVERTED_STOPS: Level = Level::TENTH;
 }
 
 /// Features of level 10 for standalone containers.

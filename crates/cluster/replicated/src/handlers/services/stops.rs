@@ -7,9 +7,10 @@ use crate::{
     audit::entry_for_service,
     event::Event,
     handlers::rules::{Handler, Rules},
+    replay::stop_labels::derive_start,
     state::{Rejection, RejectionKind, State},
 };
-use std::{collections::BTreeSet, sync::Arc};
+use std::collections::BTreeSet;
 use wharf_model::{AuditEntry, ReleaseOrigin, Service, ServiceName, Stop, Switch, level::Level};
 
 /// Stops or starts the services `names` of a stack, or all of them if there are no names.
@@ -20,7 +21,7 @@ pub(crate) fn switch<'a>(stack: &'a str, names: &'a [String], switch: Switch) ->
             return Ok(());
         }
         let services = user.state.list_switched_services(stack, names, switch).into_iter();
-        let mut labelled = services.filter(|service| service.spec.undo_stop_by_label().is_some());
+        let mut labelled = services.filter(|service| derive_start(user.state, service).is_some());
         labelled.try_for_each(|service| check_late_permits(user.state, service))
     };
     let audit = move |state: &State| {
@@ -45,7 +46,7 @@ pub(crate) fn switch<'a>(stack: &'a str, names: &'a [String], switch: Switch) ->
             })
             .collect();
         if switch == Switch::Start {
-            events.extend(services.into_iter().filter_map(start_labelled));
+            events.extend(services.into_iter().filter_map(|service| derive_start(state, service)));
         }
         // An `apply` starts stopped services, so a plan that was made before is no longer right.
         if !events.is_empty() {
@@ -53,13 +54,6 @@ pub(crate) fn switch<'a>(stack: &'a str, names: &'a [String], switch: Switch) ->
         }
         Ok(events)
     })
-}
-
-/// Returns the event that starts a service which an earlier console has stopped by a change of its spec.
-fn start_labelled(service: &Service) -> Option<Event> {
-    let spec = Arc::new(service.spec.undo_stop_by_label()?);
-    let template_version = service.template_version;
-    Some(Event::ServiceUpdated { id: service.id, spec, template_version, rollout: None })
 }
 
 /// Adds the start of the stopped services `names` and their dependencies to the `events` of a change.
