@@ -1,4 +1,4 @@
-//! What the plan of a stack means.
+//! Interprets the plan of a stack.
 
 use crate::stored_texts::is_wait_by_old_text;
 use crate::v1::{PlanStackResponse, PlannedFailure, Service};

@@ -39,15 +39,7 @@ impl v1::Task {
     /// Returns whether the task is starting, and has failed its health check at least once.
     #[must_use]
     pub fn fails_first_checks(&self) -> bool {
-        self.unhealthy_start
-            || (self.state() == Some(TaskState::Starting)
-                && (self.failed_first_check || stored_texts::has_failed_check_by_old_text(&self.message)))
-    }
-
-    /// Returns whether the task's node fails to connect it to one of its networks.
-    #[must_use]
-    pub fn has_network_problem(&self) -> bool {
-        self.lacks_networks || stored_texts::lacks_networks_by_old_text(&self.message)
+        self.unhealthy_start || (self.state() == Some(TaskState::Starting) && self.failed_first_check)
     }
 
     /// Returns whether the task has failed because its node could not pull an image.

@@ -31,7 +31,7 @@ impl Assignment {
     }
 }
 
-/// Whether the own files of a task may be why it is unhealthy, as a stale lock can be. A new agent process
+/// Suspicion that the own files of a task make it unhealthy, as a stale lock can. A new agent process
 /// knows of no suspicion, so it keeps the files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum FileSuspicion {

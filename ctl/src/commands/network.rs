@@ -167,7 +167,7 @@ async fn wait_for_address(client: &Client, network: &str, task: &str) -> Result<
         }
         // Only a problem with networks ends the wait. Others, for example that the task's shim does not
         // answer, do not prevent the connection.
-        if status.has_network_problem() {
+        if status.lacks_networks {
             return Err(Failure::failed(format!(
                 "task {task}: {}; the node retries until it succeeds; to cancel, use: {}",
                 status.message,

@@ -6,7 +6,6 @@
 //! commands that cause a deployment then follow its progress, unless `--detach` is given.
 
 mod settings;
-mod stored_texts;
 
 use crate::{
     cli::{Describe, SourceCommand},
@@ -333,7 +332,7 @@ async fn follow(client: &Client, name: &str, min_number: u64) -> Result<()> {
                 ));
             }
             Some(DeploymentState::Deployed | DeploymentState::Unchanged) => {
-                for warning in stored_texts::list_warnings(wanted) {
+                for warning in &wanted.warnings {
                     eprintln!("{warning}");
                 }
                 print_line(&format!("{} {commit}", wanted.state))?;

@@ -139,14 +139,13 @@ fn connect_waits_until_the_task_has_an_address() {
     assert_eq!(output, "task shop/web.1 connected to network lab: 10.64.4.7\n");
     let output = cluster.run(&["network", "disconnect", "lab", "shop/web.1"]).expect_success();
     assert_eq!(output, "task shop/web.1 disconnected from network lab\n");
-    // The node reports the reason in the message of the task. The second message is the wording of version
-    // 0.1.0.
-    for problem in ["cannot connect it to all of its networks", "not in all its networks"] {
-        let full = connected_task(None, &format!("{problem}: network lab has no address left on this node"));
-        cluster.script.set_objects(vec![full]);
-        let refused = cluster.run(&["network", "connect", "lab", "shop/web.1"]);
-        refused.expect_failure(1, &["no address left", "wharf network disconnect lab shop/web.1"]);
+    let mut full = connected_task(None, "network lab has no address left on this node");
+    if let Some(object::Object::Task(task)) = &mut full.object {
+        task.lacks_networks = true;
     }
+    cluster.script.set_objects(vec![full]);
+    let refused = cluster.run(&["network", "connect", "lab", "shop/web.1"]);
+    refused.expect_failure(1, &["no address left", "wharf network disconnect lab shop/web.1"]);
     let writes: Vec<_> = cluster.script.writes().into_iter().map(|(what, _)| what).collect();
-    assert_eq!(writes, ["connect with aliases", "disconnect", "connect", "connect"]);
+    assert_eq!(writes, ["connect with aliases", "disconnect", "connect"]);
 }

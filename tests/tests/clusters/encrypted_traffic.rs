@@ -1,5 +1,4 @@
-//! What a listener on the wire between two nodes can read: by default, in a private network, and during an
-//! upgrade.
+//! Listens on the wire between two nodes: by default, in a private network, and during an upgrade.
 
 #![allow(clippy::unwrap_used, reason = "this is a test; clippy only sees that of test functions")]
 

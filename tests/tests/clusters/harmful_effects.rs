@@ -34,7 +34,7 @@ enum Effect {
     NoRoomForPoint,
 }
 
-/// What happens if a way in tries an effect.
+/// Outcome when a way in tries an effect.
 #[derive(Clone, Copy, Debug)]
 enum Cell {
     /// The answer names the harm and the consent, and nothing changes.

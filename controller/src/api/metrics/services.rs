@@ -1,7 +1,5 @@
 //! Series of services, their tasks and their volumes, from the replicated state.
 
-mod stored_texts;
-
 use crate::access::views::count_tasks;
 use wharf_metrics::{Labels, Page, to_seconds};
 use wharf_model::{ContainerHealth, ExecutionState, RUN_STACK, Service, Task, TaskState, ids::Timestamp};
@@ -147,11 +145,7 @@ fn find_exit_reason(task: &Task) -> Option<&'static str> {
     match (status.state, status.exit) {
         (_, Some(exit)) if exit.oom_killed => Some("out-of-memory"),
         (TaskState::Failed, _) if status.node_trouble => Some("node"),
-        (TaskState::Failed, _)
-            if status.unhealthy || stored_texts::is_unhealthy_by_old_text(&status.message) =>
-        {
-            Some("unhealthy")
-        }
+        (TaskState::Failed, _) if status.unhealthy => Some("unhealthy"),
         (TaskState::Rejected, _) | (TaskState::Failed, None) => Some("not-started"),
         // The task of a standalone container stays `Running` after its program has exited.
         (TaskState::Complete | TaskState::Failed | TaskState::Running, Some(exit)) => {

@@ -1,4 +1,4 @@
-//! What a request does not mention is not therefore deleted. Services of inactive profiles stay. If files or
+//! Keeps the things that a request does not mention. Services of inactive profiles stay. If files or
 //! variables of the last apply are left out, or it was that of another project, or the project's directory
 //! has another name, a person has to accept what is lost.
 

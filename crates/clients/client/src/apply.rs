@@ -55,9 +55,9 @@ pub struct Stack {
     pub spec: StackSpec,
     /// Parsed content of the Compose files.
     pub project: Project,
-    /// What the files ask for beyond the spec, for [`Client::plan_stack`]. Callers add the user's choices.
+    /// Wishes of the files beyond the spec, for [`Client::plan_stack`]. Callers add the user's choices.
     pub intent: PlanIntent,
-    /// What the variables say about services that the files no longer have, for `wharf compose`.
+    /// Settings from variables for the services that the files no longer have, for `wharf compose`.
     pub orphans: OrphanSettings,
     /// Warnings about the files.
     pub warnings: Vec<Diagnostic>,

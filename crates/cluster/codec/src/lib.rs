@@ -45,7 +45,7 @@ pub enum CodecError {
 #[must_use]
 pub fn encode_command(envelope: &Envelope) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(256);
-    // Feature level 5 introduced the audit record, so older controllers must not read a command that has one.
+    // Feature level 5 introduced the audit record, so a command that has one needs that level.
     let audit_level = if envelope.audit.is_some() { Level::FIFTH } else { Level::FIRST };
     bytes.push(envelope.command.level().max(audit_level).0);
     write(&mut bytes, envelope);

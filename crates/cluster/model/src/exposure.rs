@@ -48,7 +48,7 @@ const PORT_VARIABLES: [&str; 9] = [
     "VALKEY_PORT_NUMBER",
 ];
 
-/// What a container's settings say about a database at another port than the usual one.
+/// Signs in a container's settings of a database at another port than the usual one.
 #[derive(Clone, Debug)]
 pub struct DatabaseHints {
     /// True for the image of a well-known database, which may be configured to listen at any port.

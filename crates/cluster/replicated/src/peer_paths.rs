@@ -53,7 +53,7 @@ fn find_reach(node: &Node) -> Option<Reach> {
     })
 }
 
-/// What keeps others from reading the packets between two nodes.
+/// Protection that keeps others from reading the packets between two nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Protection {
     /// They pass Wharf's encrypted tunnel.

@@ -25,7 +25,7 @@ const CASES: [Case; 2] = [
     Case { name: "one file of 500 MB", files: 1, size: 500 * MB },
 ];
 
-/// What Wharf does, and the plain program that does the same.
+/// Each operation of Wharf, and the plain program that does the same.
 const ROWS: [(&str, &str); 4] = [
     ("snapshot", "cp -a with sync"),
     ("second snapshot", "rsync --link-dest with sync"),

@@ -1,4 +1,4 @@
-//! What the restore point adds to the update of an own build, which starts before its predecessor stops.
+//! Measures the cost of a restore point for an own build, which starts before its predecessor stops.
 
 use super::{Wiki, report_spread, sample};
 use crate::report::{Report, report_times};

@@ -18,7 +18,7 @@ use wharf_units::{CommandLine, text::quote_word};
 const CLIENT: &str = "wharf ";
 const CLIENT_WITH_CONTEXT: &str = "wharf --context ";
 
-/// Whether the output has what looks like a command without the context.
+/// True if the output has what looks like a command without the context.
 static NEEDS_REMINDER: AtomicBool = AtomicBool::new(false);
 
 /// The context that the command line names, unless it is the current one.

@@ -516,7 +516,7 @@ impl Planner {
         let slow =
             if record.has_copy { "the present round takes long" } else { "its first copy is being made" };
         let reason = match reason {
-            // The error of a released agent says it already.
+            // The error of an agent of level 9 says it already.
             Some(reason) if is_bad && !mentions_bad_copy(&reason) => {
                 format!("{BAD_COPY}; {reason}")
             }

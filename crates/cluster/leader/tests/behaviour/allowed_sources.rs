@@ -199,6 +199,7 @@ fn a_known_database_is_private_at_any_port_but_those_of_web_interfaces() {
 #[test]
 fn an_upgrade_leaves_a_database_open_until_it_names_its_clients() {
     let mut world = World::with_nodes(1);
+    world.propose(Command::RaiseLevel { to: Level::NINTH }).unwrap();
     let find_limit = |world: &World, name: &str, target: u16| {
         let service = world.service(name);
         world.state.find_effective_sources(service, service.template_version).find_limit(target)

@@ -467,7 +467,7 @@ fn two_stacks_with_one_path_on_two_nodes_have_their_own_backups() {
     assert!(describe_omissions(&world).contains("more than 10 GiB"));
 }
 
-/// What has really happened to the names of a cluster, in which each volume has a serial number.
+/// True history of the names of a cluster, in which each volume has a serial number.
 #[derive(Default)]
 struct Ledger {
     /// Stacks of the volumes, by number.

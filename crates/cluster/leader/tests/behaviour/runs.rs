@@ -147,7 +147,7 @@ fn a_pause_is_recorded_from_the_third_level() {
 
 #[test]
 fn a_ready_task_reports_what_it_waits_for() {
-    let mut world = World::with_nodes(1);
+    let mut world = World::at_newest_level(1);
     world.apply("shop", vec![("web", replicated("web:1", 1))]).unwrap();
     // Only the leader acts, and not the agents, so the task does not run yet.
     while world.run_leader() {}
@@ -177,7 +177,5 @@ fn a_ready_task_reports_what_it_waits_for() {
         world.tasks("shop/web")[0].status.message.to_string()
     };
     assert_eq!(send_message(&mut world, ""), "");
-    assert_eq!(send_message(&mut world, "waiting"), "", "the first level ignores a repeated state");
-    world.propose(Command::RaiseLevel { to: Level::FOURTH }).unwrap();
     assert_eq!(send_message(&mut world, "waiting"), "waiting");
 }

@@ -72,7 +72,7 @@ pub struct DataMount {
     pub is_writable: bool,
 }
 
-/// What a node has found at a mount of a task.
+/// Finding of a node at a mount of a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DataFinding {
     /// Nothing has been written to it.
@@ -130,7 +130,7 @@ enum Tie {
     Used(Arc<str>),
 }
 
-/// What a node has said about the data that its tasks get.
+/// Statement of a node about the data that its tasks get.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 enum CopyState {
     /// It has been written, or nobody knows.
@@ -146,7 +146,7 @@ enum CopyState {
     Vanished,
 }
 
-/// What one node has of the data.
+/// Copy of the data on one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 struct NodeCopy {

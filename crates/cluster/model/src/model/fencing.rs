@@ -1,4 +1,4 @@
-//! What the leader and the nodes of a standby unit must agree on: the times of the lease, and their messages.
+//! Times of the lease and messages, on which the leader and the nodes of a standby unit must agree.
 //! The crate `wharf-standby` has the protocol.
 
 use super::{StandbyOrder, StandbyPhase};
@@ -23,7 +23,7 @@ pub fn grants_lease(order: &StandbyOrder, node: NodeId) -> bool {
     order.writer == node && order.phase != StandbyPhase::Takeover
 }
 
-/// What a node tells the leader about a unit.
+/// Report of a node to the leader about a unit.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
     /// Version of the order that the node has stored.

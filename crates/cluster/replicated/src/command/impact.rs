@@ -4,7 +4,7 @@ use super::{Command, Rollback};
 use std::collections::BTreeSet;
 use wharf_model::{ServiceSpec, ids::NodeId};
 
-/// What a command can do to the services of stacks without naming it.
+/// Effects that a command can have on the services of stacks without naming them.
 #[derive(Clone, Debug)]
 pub enum Impact<'a> {
     /// It changes specs in these stacks, and may start their stopped services. A loss of data needs consent,

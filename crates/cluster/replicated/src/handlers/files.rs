@@ -230,8 +230,8 @@ fn derive_undeclared_files(state: &State, spec: &StackSpec, stack: &Arc<str>) ->
     });
     for file in undeclared {
         // A file that the stack now declares as external stays, and belongs to no stack any more. It gets a
-        // label that lets the stack's users keep their access. Older controllers treat it like any other file
-        // that is no longer declared, so this applies only from feature level 4 on.
+        // label that lets the stack's users keep their access. Logs below feature level 4 treat it like any
+        // other file that is no longer declared.
         if spec.files(file.kind).contains_key(&*file.name) && state.level() >= Level::RELEASE_AS_EXTERNAL {
             events.push(derive_undeclared_file(
                 state,

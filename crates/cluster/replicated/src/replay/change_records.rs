@@ -169,7 +169,7 @@ pub(super) fn find_rollback_version(service: &Service, to: u64) -> u64 {
     }
 }
 
-/// What a record says about the last changes of its service.
+/// Reads the last changes of a service from its record.
 impl From<&ChangeRecord> for LastChanges {
     fn from(record: &ChangeRecord) -> Self {
         let numbers = record.numbers.first().zip(record.numbers.last());

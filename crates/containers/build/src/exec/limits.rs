@@ -19,7 +19,7 @@ pub struct UserLimits {
     pub host_network: bool,
     /// Registries at a loopback address that an admin has configured.
     pub local_registries: Vec<String>,
-    /// Whether the user may read the images of `REGISTRY/REPOSITORY`. A key may end with a star.
+    /// True if the user may read the images of `REGISTRY/REPOSITORY`. A key may end with a star.
     pub image_reads: BTreeMap<String, bool>,
 }
 

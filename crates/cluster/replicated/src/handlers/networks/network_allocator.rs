@@ -91,8 +91,8 @@ impl<'a> NetworkAllocator<'a> {
             is_of_stack(network) && spec.networks.get(&*network.name).is_none_or(|wanted| wanted.external)
         });
         for network in undeclared {
-            // A network that is still listed has become external, and stays. Older controllers remove it too,
-            // and all replicas must agree, so it stays only from feature level 4 on.
+            // A network that is still listed has become external, and stays. Logs below feature level 4
+            // remove it too.
             if spec.networks.contains_key(&*network.name) && self.state.level() >= Level::RELEASE_AS_EXTERNAL
             {
                 self.release_from_stack(network, &stack);
@@ -518,7 +518,7 @@ pub(super) fn check_local_network(
     service: &ServiceName,
     network: &str,
 ) -> Result<(), Rejection> {
-    // Older controllers lack this check. All replicas must agree, so it applies only from feature level 4 on.
+    // Logs below feature level 4 were written without this check.
     if may_join(service, network) || state.level() < Level::NODE_LOCAL_NETWORKS {
         return Ok(());
     }
