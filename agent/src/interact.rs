@@ -6,6 +6,7 @@
 //! * `build`: builds for `wharf build`; `images`: images and builds for Docker's API; `build_progress`: the
 //!   exchange with the client of both kinds of builds
 //! * `limits`: what non-admin users may do with images; `node_details`: properties of the node
+//! * `tool`: `wharf exec --image`; `probe`: the attempt of `wharf doctor` from inside a task
 //! * the other modules are named after the actions of users
 
 mod attach;
@@ -21,9 +22,11 @@ mod layers;
 mod limits;
 mod node_details;
 mod port_forward;
+mod probe;
 mod processes;
 mod signals;
 mod stdio;
+mod tool;
 mod volume_copy;
 
 pub(crate) use processes::to_usage;
@@ -162,6 +165,8 @@ fn interact_with_task<'a>(
     match what {
         Some(What::Attach(options)) => attach::attach(task, options, client, sender).boxed(),
         Some(What::Exec(command)) => exec::exec(task, command, client, sender).boxed(),
+        Some(What::Tool(request)) => tool::run_tool(task, request, client, sender).boxed(),
+        Some(What::Probe(request)) => probe::probe(task, request, sender).boxed(),
         Some(What::Connect(request)) => port_forward::forward(task, request, client, sender).boxed(),
         Some(What::Kill(kill)) => signals::kill(task, kill).boxed(),
         Some(What::Top(_)) => processes::send_processes(task, sender).boxed(),

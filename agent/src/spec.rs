@@ -11,6 +11,7 @@ mod logging;
 mod mounts;
 mod pre_start;
 mod process;
+mod tool;
 
 use std::path::{Path, PathBuf};
 
@@ -35,6 +36,7 @@ pub use mounts::{
 };
 pub(crate) use pre_start::{create_step_container, describe_step};
 pub use process::{build_environment, choose_command};
+pub(crate) use tool::{create_tool_container, parse_process_user};
 pub use wharf_model::choose_hostname;
 
 use crate::tasks::task::TaskAssignment;

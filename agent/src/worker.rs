@@ -9,6 +9,7 @@
 //! | module | content |
 //! |---|---|
 //! | `recover` | takes over the tasks of an earlier agent |
+//! | `tools` | containers of `wharf exec --image`, beside a task |
 //! | `queries` | read access for the rest of the agent |
 //! | `moving` | live migration and checkpoints |
 //! | `standalone` | steps of standalone containers, which can be started again |
@@ -56,6 +57,7 @@ mod slot_writer;
 mod standalone;
 mod steps;
 mod storage;
+mod tools;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -114,6 +116,7 @@ use storage::volume_inventory::VolumeInventory;
 pub(crate) use storage::volume_inventory::{list_volumes, list_volumes_with_data};
 use storage::volume_sizes::VolumeSizes;
 pub(crate) use storage::volume_transfer::stream_data;
+pub(crate) use tools::ToolError;
 
 /// Number of tasks for each processor that are prepared and started at the same time. More of them would only
 /// wait for processors and kernel locks.
@@ -255,6 +258,8 @@ pub struct Worker {
     moving_tasks: Mutex<BTreeSet<TaskId>>,
     /// Tasks in which `exec` commands of users may be running.
     entered_tasks: Mutex<BTreeSet<TaskId>>,
+    /// Ids of the containers of `wharf exec --image` that this agent has started, and not removed yet.
+    tools: Mutex<BTreeSet<TaskId>>,
     /// Tasks to which no node opens new connections any more, so that they may be stopped.
     released: Mutex<BTreeSet<TaskId>>,
     /// Ports at which each service listened before a release stopped it, with that time, by the id of the
@@ -326,6 +331,7 @@ impl Worker {
             copy_pauses: PauseCounts::default(),
             start_gate: StartGate::default(),
             moving_tasks: Mutex::default(),
+            tools: Mutex::default(),
             // Commands outlive an agent, so any recovered task may have some.
             entered_tasks: Mutex::new(tasks.keys().copied().collect()),
             volumes: VolumeInventory::new(&components.node_config.volumes_dir),

@@ -167,7 +167,10 @@ async fn execute<'a>(
         Command::Controller(command) => cluster::controller::run(open_client()?, command).await,
         Command::Machine(command) => machine::run(open_client, options, command, limit).await,
         Command::Upgrade(args) => machine::upgrade(open_client()?, args, limit).await,
-        Command::Doctor(args) => machine::diagnose(open_client, options, args).await,
+        Command::Doctor(args) => match tasks::connection::parse_question(&args)? {
+            Some(question) => tasks::connection::diagnose(open_client()?, &question).await,
+            None => machine::diagnose(open_client, options, args).await,
+        },
         Command::Backup(args) => cluster::backup::backup(open_client, args).await,
         Command::Restore(args) => cluster::restore::restore(open_client()?, args, given_timeout).await,
         Command::Notify(command) => cluster::notify::run(open_client()?, command).await,

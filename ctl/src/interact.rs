@@ -13,7 +13,7 @@ pub use terminal::Terminal;
 use crate::{
     cli::DetachArgs,
     client::Client,
-    failure::{Failure, Result},
+    failure::{Failure, Result, USAGE},
     output::advise_wharf,
 };
 use signals::SignalMode;
@@ -27,7 +27,7 @@ use tokio::{
 use tonic::Status;
 use wharf_client::{Frames, SEND_QUEUE};
 use wharf_proto::detach_keys::DetachKeys;
-use wharf_proto::interact::INPUT_WINDOW_SIZE;
+use wharf_proto::interact::{INPUT_WINDOW_SIZE, check_interaction};
 use wharf_proto::v1::{
     Begun, ClientFrame, EndOfInput, Ended, Interaction, Leave, client_frame, server_frame::Frame,
 };
@@ -39,7 +39,7 @@ const BROKEN_PIPE_TIMEOUT: Duration = Duration::from_secs(1);
 pub struct Session {
     sender: mpsc::Sender<ClientFrame>,
     frames: Frames,
-    /// Set if `open_run_session` has already waited for the start of the remote process.
+    /// Set if the function that opened the session has already waited for the start of the remote process.
     start: Option<Start>,
 }
 
@@ -50,6 +50,36 @@ pub struct Session {
 pub(crate) async fn open_session(client: &Client, interaction: Interaction) -> Result<Session> {
     let wharf_client::Session { sender, frames } = client.open_session(interaction, SEND_QUEUE).await?;
     Ok(Session { sender, frames, start: None })
+}
+
+/// Opens a session of a kind that servers of the previous release do not know, and waits for its start.
+/// `command` is its name for users.
+///
+/// # Errors
+/// If the request is invalid or refused, or a server does not support it.
+pub(crate) async fn open_new_session(
+    client: &Client,
+    interaction: Interaction,
+    command: &str,
+) -> Result<Session> {
+    check_interaction(&interaction).map_err(Failure::usage)?;
+    let target = interaction.target.clone();
+    let opening = async {
+        let mut session = open_session(client, interaction).await?;
+        session.start = Some(wait_for_start(&mut session.frames).await?);
+        Ok::<_, Failure>(session)
+    };
+    opening.await.map_err(|failure| {
+        // The request is valid, so a server that calls it invalid does not know its kind.
+        if failure.exit_code != USAGE {
+            return failure;
+        }
+        Failure::failed(format!(
+            "the leader or the node of {target} is too old for wharf {command} ({}); an admin can upgrade it: {}",
+            failure.message,
+            advise_wharf(["upgrade"])
+        ))
+    })
 }
 
 /// Options for [`Session::run`].
@@ -103,6 +133,14 @@ impl Session {
     /// Returns both directions of the session, for protocols other than input and output.
     pub fn split(self) -> (mpsc::Sender<ClientFrame>, Frames) {
         (self.sender, self.frames)
+    }
+
+    /// Returns the name of the task, if the session was opened with a wait for its start.
+    pub fn task_name(&self) -> Option<&str> {
+        match &self.start {
+            Some(Start::Begun(begun)) => Some(&begun.task),
+            _ => None,
+        }
     }
 
     /// Returns a sender for frames.

@@ -24,6 +24,8 @@ pub const INPUT_WINDOW_SIZE: usize = 256 << 10;
 const MAX_PATH_SIZE: usize = 4096;
 /// Largest length of the name of a checkpoint.
 const MAX_CHECKPOINT_NAME: usize = 128;
+/// Largest length of a name in DNS.
+const MAX_HOST_LENGTH: usize = 253;
 /// Largest number of rows or columns of a terminal.
 const MAX_TERMINAL_SIZE: u32 = 65_535;
 
@@ -130,6 +132,8 @@ pub fn check_interaction(interaction: &v1::Interaction) -> Result<(), Invalid> {
     match &interaction.what {
         None => Err(Invalid::new("what", "is missing, or not supported by this version")),
         Some(What::Exec(exec)) => check_exec(exec),
+        Some(What::Tool(tool)) => check_tool(tool),
+        Some(What::Probe(probe)) => check_probe(probe),
         Some(
             What::Attach(_)
             | What::Top(_)
@@ -232,6 +236,23 @@ fn check_exec(exec: &v1::Exec) -> Result<(), Invalid> {
         reject_if(!dir.starts_with('/'), "working_dir", "must be an absolute path")?;
     }
     exec.size.as_ref().map_or(Ok(()), check_size)
+}
+
+fn check_tool(tool: &v1::ExecTool) -> Result<(), Invalid> {
+    limits::check_text("image", &tool.image)?;
+    reject_if(tool.image.is_empty(), "image", "must not be empty")?;
+    let exec = tool.exec.as_ref().ok_or_else(|| Invalid::new("exec", "is missing"))?;
+    let has_excluded_field = exec.detach || exec.privileged || !exec.id.is_empty();
+    reject_if(has_excluded_field, "exec", "a tool cannot be detached or privileged, or have an id")?;
+    check_exec(exec)
+}
+
+fn check_probe(probe: &v1::ConnectionProbe) -> Result<(), Invalid> {
+    let is_host = probe.host.len() <= MAX_HOST_LENGTH
+        && probe.host.chars().all(|c| c.is_ascii_alphanumeric() || "-_.:".contains(c));
+    reject_if(!is_host, "host", "must be a host name or an IP address")?;
+    reject_if(!(1..=65_535).contains(&probe.port), "port", "must be from 1 to 65535")?;
+    Ok(())
 }
 
 fn check_size(size: &v1::WindowSize) -> Result<(), Invalid> {

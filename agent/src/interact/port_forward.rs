@@ -80,7 +80,7 @@ async fn connect(task: &TaskHandle<'_>, port: u16) -> Result<TcpStream, Refusal>
 }
 
 /// Opens the network namespace of the task's main process.
-async fn open_namespace(task: &TaskHandle<'_>) -> Result<File, Refusal> {
+pub(super) async fn open_namespace(task: &TaskHandle<'_>) -> Result<File, Refusal> {
     let read_pid = || async {
         let container = task.worker.runtime().inspect(&task.container_id).await;
         container.map(|container| container.pid).map_err(|error| task.to_refusal(error))

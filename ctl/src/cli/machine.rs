@@ -147,10 +147,12 @@ pub struct Upgrade {
 #[command(after_help = "\
 Examples:
   wharf doctor
+  wharf doctor shop/web db:5432
   wharf doctor a1 root@203.0.113.9
   wharf doctor --all --archive report.tar")]
 pub struct Doctor {
-    /// Machines to check through SSH instead of the cluster: names of nodes, or as ssh names them
+    /// Machines to check through SSH instead of the cluster: names of nodes, or as ssh names them. Or a
+    /// service or task, and the HOST:PORT that it cannot reach
     #[arg(value_name = "NODE")]
     pub machines: Vec<String>,
     /// Check this machine instead of the cluster

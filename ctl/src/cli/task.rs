@@ -9,6 +9,7 @@ use std::{ffi::OsString, net::IpAddr, path::PathBuf};
 Examples:
   wharf exec -it shop/web sh
   wharf exec shop/web.3 cat /etc/hosts
+  wharf exec -it --image busybox shop/web sh
   wharf exec -i shop/db psql -U shop < dump.sql
   wharf exec -d -e DEBUG=1 shop/web touch /tmp/reload")]
 pub struct Exec {
@@ -37,6 +38,10 @@ pub struct Exec {
     /// Give the command all capabilities; the container's seccomp profile still applies
     #[arg(long)]
     pub privileged: bool,
+    /// Take the command from this image. It sees the task's processes and network, finds the task's files in
+    /// /proc/1/root, and ends with this client
+    #[arg(long, value_name = "IMAGE", conflicts_with_all = ["detach", "privileged"])]
+    pub image: Option<String>,
     /// Task; for a service, its first running task is used
     #[arg(value_name = "TASK|SERVICE")]
     pub target: String,
@@ -220,7 +225,8 @@ pub struct Run {
     /// Host name of the container
     #[arg(long, value_name = "NAME")]
     pub hostname: Option<String>,
-    /// Attachable network (can be repeated), or the network mode bridge, host or none [default: bridge]
+    /// Network of your stack or attachable network (can be repeated), or the network mode bridge, host or
+    /// none [default: bridge]
     #[arg(long, value_name = "NETWORK")]
     pub network: Vec<String>,
     /// Additional entry in /etc/hosts; can be repeated

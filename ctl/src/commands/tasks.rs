@@ -2,6 +2,7 @@
 
 pub(super) mod attach;
 pub(super) mod commit;
+pub(super) mod connection;
 pub(super) mod cp;
 pub(super) mod diff;
 pub(super) mod exec;

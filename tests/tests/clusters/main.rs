@@ -32,6 +32,7 @@ mod console_host;
 mod controllers;
 mod csi_drivers;
 mod data_returns;
+mod debugging;
 mod deleted_volumes;
 mod descriptions;
 mod directories;

@@ -31,7 +31,7 @@ pub(in crate::worker) struct OpenNamespaces(Vec<File>);
 
 impl OpenNamespaces {
     /// Opens a namespace of a process, and returns the path for the runtime.
-    fn open(&mut self, pid: i32, kind: &str) -> io::Result<PathBuf> {
+    pub(in crate::worker) fn open(&mut self, pid: i32, kind: &str) -> io::Result<PathBuf> {
         let file = File::open(format!("/proc/{pid}/ns/{kind}"))?;
         let path = format!("/proc/{}/fd/{}", std::process::id(), file.as_raw_fd());
         self.0.push(file);

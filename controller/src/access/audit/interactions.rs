@@ -21,6 +21,15 @@ pub(crate) fn describe_interaction(
     let path = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let (action, detail) = match interaction.what.as_ref()? {
         What::Exec(exec) => ("task.exec", format_program_name(&exec.command, exec.privileged)),
+        What::Tool(tool) => {
+            let exec = tool.exec.as_ref()?;
+            (
+                "task.exec",
+                format!("{} of {}", format_program_name(&exec.command, exec.privileged), tool.image),
+            )
+        }
+        What::Probe(probe) if probe.host.is_empty() => ("task.probe", "listeners".to_owned()),
+        What::Probe(probe) => ("task.probe", format!("{} port {}", probe.host, probe.port)),
         What::Attach(attach) => ("task.attach", if attach.input { "with input" } else { "" }.to_owned()),
         What::CopyOut(copy) => ("task.copy-out", path(&copy.path)),
         What::CopyIn(copy) => ("task.copy-in", path(&copy.path)),

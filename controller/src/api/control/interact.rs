@@ -93,6 +93,9 @@ pub(super) async fn start_interaction(
     let sessions = require_sessions(core)?;
     let state = core.published.state();
     let target = choose_target(&state, &mut interaction)?;
+    if let Some(interaction::What::Tool(tool)) = &mut interaction.what {
+        state.qualify_image(&mut tool.image);
+    }
     let started = target.task.filter(|_| interaction.what.as_ref().is_some_and(interact::starts_container));
     let decision = decision::check_interaction(&state, call.rights(), &target, &interaction)
         .and_then(|()| started.map_or(Ok(()), |task| check_container_start(&state, call.rights(), task)));

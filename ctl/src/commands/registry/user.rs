@@ -8,7 +8,7 @@ use crate::{
     output::{self, print_line},
     registries::Registries,
     steps::{
-        images::registry::registry_options,
+        images::registry::{registry_options, select_registry},
         registry_logins::{parse_host, read_password},
     },
 };
@@ -136,14 +136,9 @@ struct Registry {
 }
 
 impl Registry {
-    /// Uses the given registry, or the registry of the context.
+    /// Uses the given registry, that of the context, or the cluster's default one.
     async fn connect(client: &Client, registry: Option<String>) -> Result<Self> {
-        let registry = registry.or_else(|| client.registry.clone()).ok_or_else(|| {
-            Failure::usage(
-                "no registry is selected; use --registry, or set one with wharf context set NAME --registry \
-                 HOST:PORT",
-            )
-        })?;
+        let registry = select_registry(Some(client), registry).await?;
         // No registry is marked as plain HTTP here (`None`), because the cluster's settings say which ones
         // have no TLS.
         let connection = RegistryClient::new(registry_options(Some(client), /* plain_http */ None));

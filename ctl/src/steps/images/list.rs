@@ -3,7 +3,7 @@
 use crate::{
     cli::{Format, ListImages, NodeSelection, RegistryArgs},
     client::Client,
-    failure::{Failure, Result},
+    failure::Result,
     output::{self, Table, format_bytes, print_line},
     steps::images::registry::{self, RegistryConnection},
 };
@@ -38,12 +38,7 @@ pub(crate) async fn list(client: Option<&Client>, args: ListImages) -> Result<()
     if args.local {
         return print_images(list_local().await?, args.output);
     }
-    let registry = args.registry.or_else(|| client.and_then(|client| client.registry.clone()));
-    let registry = registry.ok_or_else(|| {
-        Failure::usage(
-            "no registry is selected; use --registry, or set one with wharf context set NAME --registry HOST:PORT",
-        )
-    })?;
+    let registry = registry::select_registry(client, args.registry).await?;
     let found = list_registry(client, &registry, &args.access, args.output).await?;
     print_images(found, args.output)
 }
@@ -51,7 +46,7 @@ pub(crate) async fn list(client: Option<&Client>, args: ListImages) -> Result<()
 /// Lists the images of the context's registry.
 ///
 /// # Errors
-/// If the context has no registry, or it is unreachable.
+/// If neither the context nor the cluster has a registry, or it is unreachable.
 pub(crate) async fn list_context_registry(client: &Client, output: Format) -> Result<()> {
     let access = RegistryArgs::default();
     list(

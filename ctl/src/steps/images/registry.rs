@@ -66,6 +66,26 @@ pub(crate) fn docker_credentials(registry: &str) -> Option<Credentials> {
     })
 }
 
+/// Returns the registry that a command means: the `given` one, that of the context, or the cluster's default
+/// registry, to which builds go too. Docker Hub is never meant.
+///
+/// # Errors
+/// If there is none, or the cluster does not answer.
+pub(crate) async fn select_registry(client: Option<&Client>, given: Option<String>) -> Result<String> {
+    if let Some(registry) = given.or_else(|| client.and_then(|client| client.registry.clone())) {
+        return Ok(registry);
+    }
+    if let Some(client) = client {
+        let registries = Registries::fetch(client).await?;
+        if registries.default_registry() != wharf_model::DOCKER_HUB {
+            return Ok(registries.default_registry().to_owned());
+        }
+    }
+    Err(Failure::usage(
+        "no registry is selected; use --registry, or set one with wharf context set NAME --registry HOST:PORT",
+    ))
+}
+
 /// Client of a registry, with the user's credentials.
 pub struct RegistryConnection {
     pub client: RegistryClient,

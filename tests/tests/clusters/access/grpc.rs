@@ -173,6 +173,11 @@ impl Objects {
                 remove: true,
                 ..Default::default()
             }),
+            "tool" => What::Tool(v1::ExecTool {
+                image: self.image.to_string(),
+                exec: Some(v1::Exec { command: vec!["true".to_owned()], ..Default::default() }),
+            }),
+            "probe" => What::Probe(v1::ConnectionProbe { host: String::new(), port: 80 }),
             "connect" => What::Connect(v1::PortConnection { port: 80 }),
             "kill" => What::Kill(v1::Kill { signal: 18, stop: None }),
             "top" => What::Top(v1::Top {}),

@@ -11,12 +11,12 @@ use super::{
     volume,
 };
 use crate::access::{Call, refuse};
-use wharf_model::{KernelSettings, Resources};
+use wharf_model::{KernelSettings, Resources, image_registry};
 use wharf_proto::v1::{Interaction, ServerFrame, interaction::What, server_frame::Frame};
 use wharf_replicated::{
     access::{
-        Action, Privilege, Rights, Subject, check_entry, check_new_limits, check_privilege,
-        find_service_owner,
+        Action, ImageRead, Privilege, Rights, Subject, check_entry, check_image_read, check_new_limits,
+        check_privilege, check_registry_call, find_service_owner,
     },
     state::State,
 };
@@ -72,7 +72,12 @@ pub(super) fn check_interaction(
         }
         What::Exec(exec) if exec.privileged && !rights.is_admin() => check_container_access()
             .and_then(|()| check_privilege(state, stack, "the command", &Privilege::new("privileged", ""))),
+        What::Tool(tool) => check_container_access()
+            .and_then(|()| check_registry_call(state, rights, image_registry(&tool.image)))
+            .and_then(|()| check_image_read(state, rights, ImageRead::Pull(&tool.image))),
+        // A probe finds out what a command in the container could, and sends packets in its name.
         What::Exec(_)
+        | What::Probe(_)
         | What::Attach(_)
         | What::Connect(_)
         | What::Resize(_)

@@ -39,6 +39,7 @@ pub(super) fn waits_for_start(what: &What) -> bool {
         what,
         What::Exec(_)
             | What::Attach(_)
+            | What::Tool(_)
             | What::Connect(_)
             | What::CopyOut(_)
             | What::CopyIn(_)

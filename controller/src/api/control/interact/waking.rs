@@ -47,6 +47,7 @@ fn needs_container(what: &What) -> bool {
         _ => matches!(
             what,
             What::Exec(_)
+                | What::Tool(_)
                 | What::Connect(_)
                 | What::CopyOut(_)
                 | What::CopyIn(_)

@@ -106,6 +106,7 @@ pub fn select_stream_logins(state: &State, stream: &OpenStream) -> Vec<RegistryL
                 // empty. Any other commit pushes the image to the registry in its name.
                 Some(interaction::What::Commit(commit)) if commit.local => vec![&*commit.store],
                 Some(interaction::What::Commit(commit)) => vec![image_registry(&commit.name)],
+                Some(interaction::What::Tool(tool)) => vec![image_registry(&tool.image)],
                 Some(interaction::What::Image(action)) => list_action_registries(state, action),
                 _ => Vec::new(),
             }

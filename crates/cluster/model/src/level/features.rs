@@ -478,6 +478,8 @@ impl Level {
     pub const RESET_USERS_ARE_NEW: Level = Level::TENTH;
     /// Ports of databases are open only to the cluster's machines, and nodes report their firewalls.
     pub const PRIVATE_PORTS: Level = Level::TENTH;
+    /// A task of `wharf run` joins the network of a stack, even if that is not attachable.
+    pub const RUNS_IN_STACK_NETWORKS: Level = Level::TENTH;
 }
 
 /// Features of level 10 for the traffic between nodes.

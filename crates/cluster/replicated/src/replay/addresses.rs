@@ -1,12 +1,17 @@
-//! Rule for fixed addresses (`ipv4_address`) below feature level 4. Old logs are replayed with it, so it must
+//! Rules of older feature levels for the members of networks. Old logs are replayed with them, so they must
 //! not change.
 
-use crate::state::Rejection;
+use crate::state::{Rejection, State};
 use std::net::Ipv4Addr;
-use wharf_model::{Network, ServiceName};
+use wharf_model::{Network, ServiceName, level::Level};
 
-/// Checks that the fixed address of a service is in the range for tasks of the bridge network `name`, and
-/// after the gateway. All nodes have the same range in such a network, so the first one is used.
+/// Returns whether a stack's network has to be attachable for `wharf run`, as below level 10.
+pub(crate) fn keeps_runs_out(state: &State) -> bool {
+    state.level() < Level::RUNS_IN_STACK_NETWORKS
+}
+
+/// Checks, below level 4, that the fixed address of a service is in the range for tasks of the bridge network
+/// `name`, and after the gateway. All nodes have the same range in such a network, so the first one is used.
 pub(crate) fn check_bridge_address(
     service: &ServiceName,
     name: &str,

@@ -18,6 +18,9 @@ pub struct SharedNamespaces {
     pub shm: Option<PathBuf>,
     /// Pid namespace.
     pub pid: Option<PathBuf>,
+    /// UTS namespace. The container then must have no host name or domain name of its own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub uts: Option<PathBuf>,
 }
 
 /// Returns the namespaces that the container does not share with the host.
@@ -44,7 +47,7 @@ pub(crate) fn choose_oci_namespaces(spec: &ContainerSpec, host: &HostFacts) -> V
         list.push(new_or_joined(LinuxNamespaceType::Ipc, &spec.shared_namespaces.ipc));
     }
     if !spec.host_uts {
-        list.push(new(LinuxNamespaceType::Uts));
+        list.push(new_or_joined(LinuxNamespaceType::Uts, &spec.shared_namespaces.uts));
     }
     match &spec.network {
         Network::Host => {}

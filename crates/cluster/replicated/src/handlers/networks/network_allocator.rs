@@ -291,8 +291,9 @@ impl<'a> NetworkAllocator<'a> {
         candidates.find(|candidate| !taken.iter().any(|other| other.overlaps(*candidate)))
     }
 
-    /// Assigns addresses to the service of a `wharf run` or `docker run`. Only attachable networks accept it,
-    /// because no stack declares it. A one-off is an exception, because it has the networks of a service.
+    /// Assigns addresses to the service of a `wharf run` or `docker run`. No stack declares it, so its
+    /// networks have to be attachable. A one-off has the networks of a service, and `wharf run` may join those
+    /// of stacks: it needs the same rights for that as a service.
     pub(crate) fn add_run(
         &mut self,
         id: ServiceId,
@@ -300,9 +301,12 @@ impl<'a> NetworkAllocator<'a> {
         spec: &ServiceSpec,
     ) -> Result<(), Rejection> {
         if !spec.is_one_off() {
-            let networks = spec.template.container.networks.keys();
+            let container = &spec.template.container;
+            let joins_stacks = !container.is_standalone() && !replay::addresses::keeps_runs_out(self.state);
+            let networks = container.networks.keys();
             networks
                 .filter_map(|name| self.networks.get(name.as_str()))
+                .filter(|network| !joins_stacks || network.stack.is_none())
                 .try_for_each(|network| check_attachable(network))?;
         }
         self.add_service(id, service, spec)
