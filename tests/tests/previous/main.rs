@@ -14,6 +14,7 @@ mod ledger;
 #[path = "../clusters/logins/provider.rs"]
 mod login_provider;
 mod office;
+mod older_level;
 mod output;
 #[path = "../clusters/site_certificates/pebble.rs"]
 #[allow(clippy::unwrap_used, reason = "this is a test; clippy only sees that of test functions")]

@@ -75,8 +75,8 @@ pub(crate) fn undo(name: &ServiceName, to: Option<u64>) -> Handler<'_> {
 /// Returns whether the cluster has rolled the last update back by itself. The "previous" version is then the
 /// one that failed, so a rollback must not return to it by default.
 fn is_undone(state: &State, service: &Service) -> bool {
-    // Older controllers do return to the failed version, and all replicas must agree, so this applies only
-    // from feature level 5 on. Tests activate the planted bug to prove that the simulation detects it.
+    // Logs below feature level 5 do return to the failed version. Tests activate the planted bug to prove
+    // that the simulation detects it.
     state.level() >= Level::AUTOMATIC_ROLLBACK_FLAG
         && service.rollout.as_ref().is_some_and(Rollout::is_automatic_rollback)
         && !planted_bugs::is_active(Bug::FailedVersionRestored)
@@ -168,8 +168,7 @@ fn derive_automatic_rollback(
         started: state.now(),
         since: state.now(),
         message,
-        // Older controllers know neither `is_automatic` nor `cause`, so each is only set from its feature
-        // level on.
+        // Each of `is_automatic` and `cause` is set only from its feature level on.
         is_automatic: state.level() >= Level::AUTOMATIC_ROLLBACK_FLAG,
         canary_versions: crate::state::services::canaries::list_other_versions(service, rollout, to),
         cause: if state.level() >= Level::ROLLBACK_CAUSES { cause } else { None },
