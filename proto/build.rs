@@ -67,6 +67,11 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             ".wharf.v1.Stack.failed_build",
             "#[serde(skip_serializing_if = \"Option::is_none\")]",
         )
+        .field_attribute(".wharf.v1.Task.waits", "#[serde(skip_serializing_if = \"Vec::is_empty\")]")
+        .field_attribute(".wharf.v1.Service.waits", "#[serde(skip_serializing_if = \"Vec::is_empty\")]")
+        .field_attribute(".wharf.v1.Service.used", "#[serde(skip_serializing_if = \"Option::is_none\")]")
+        .field_attribute(".wharf.v1.Node.used", "#[serde(skip_serializing_if = \"Option::is_none\")]")
+        .field_attribute(".wharf.v1.Node.limits", "#[serde(skip_serializing_if = \"Option::is_none\")]")
         .field_attribute(".wharf.v1.NodeDescription.disk_stamp", "#[serde(skip)]")
         .field_attribute(".wharf.v1.SourceRule.is_implied", "#[serde(skip)]")
         .field_attribute(".wharf.v1.StackSpec.skips_point", "#[serde(skip)]")

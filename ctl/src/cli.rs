@@ -7,6 +7,7 @@ mod auth;
 mod backup;
 mod balance;
 mod cluster;
+mod columns;
 mod command;
 pub mod compose;
 mod help;
@@ -43,11 +44,12 @@ pub use auth::{
 pub use backup::{Backup, InspectFormat, Restore, RestoreOnMachine};
 pub use balance::{Rebalance, Switch};
 pub use cluster::{ContextCommand, ControllerCommand, NodeCommand, TokenCommand, TokenRole};
+pub use columns::{Column, FieldPath, ListOutput};
 pub use command::Command;
 pub use help::{HELP_ALL, build_full_parser, build_parser};
 pub use image::{
-    BuildImage, ImageCommand, ImageUpdates, Import, InspectImage, ListImages, Load, NodeSelection,
-    ProgressMode, PullImage, PushImage, RegistryArgs, Save,
+    BuildImage, ImageCommand, ImageUpdates, Import, InspectImage, ListImages, Load, ProgressMode, PullImage,
+    PushImage, RegistryArgs, Save,
 };
 pub use job::JobCommand;
 pub use machine::{AddMachines, Doctor, JoinCommand, MachineCommand, RemoveMachine, Upgrade};

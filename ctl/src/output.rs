@@ -1,15 +1,17 @@
 //! Prints objects and other values as tables, JSON, YAML or names.
 
+mod columns;
 mod jobs;
 mod rows;
 
+pub use columns::{print_columns, serialize_item, sort_items};
 pub use jobs::{describe_next_run, describe_schedule, find_job_result, job_table, run_table};
 pub use rows::{fit_rows, format_value, object_table};
 pub use wharf_ctl_base::output::*;
 pub use wharf_proto::display::{format_bytes, format_cpus, service_image, strip_digest};
 
 use crate::{
-    cli::{ComposeFileArgs, Format},
+    cli::{Column, ComposeFileArgs, Format, ListOutput},
     failure::{Failure, Result},
 };
 use serde::Serialize;
@@ -37,7 +39,7 @@ pub fn set_advice_project(files: &ComposeFileArgs) {
 /// # Errors
 /// If it cannot be serialised.
 pub fn to_json(object: &Object) -> Result<serde_json::Value> {
-    serde_json::to_value(to_message(object)).map_err(|error| Failure::failed(error.to_string()))
+    serialize_item(&to_message(object))
 }
 
 /// Returns the message of an object for JSON and YAML. Passwords in the options of volumes are masked.
@@ -129,13 +131,20 @@ pub fn print_list<T: Serialize>(
 /// or names.
 pub struct ObjectPrinter {
     format: Format,
+    /// Columns that replace those of the kind; empty if the user has chosen none.
+    columns: Vec<Column>,
     /// Layout of the printed table; `None` before its first row.
     layout: Option<Layout>,
 }
 
 impl ObjectPrinter {
-    pub fn new(format: Format) -> Self {
-        ObjectPrinter { format, layout: None }
+    pub fn new(output: impl Into<ListOutput>) -> Self {
+        let ListOutput { format, columns } = output.into();
+        ObjectPrinter {
+            format: if columns.is_empty() { format } else { Format::Table },
+            columns,
+            layout: None,
+        }
     }
 
     /// Prints the initial objects, with the headers of the table.
@@ -154,7 +163,11 @@ impl ObjectPrinter {
     }
 
     fn print_rows(&mut self, objects: &[Object]) -> Result<()> {
-        let table = rows::row_table(rows::list_rows(objects), self.format == Format::Wide);
+        let table = if self.columns.is_empty() {
+            rows::row_table(rows::list_rows(objects), self.format == Format::Wide)
+        } else {
+            columns::create_table(objects, &self.columns, to_json)?
+        };
         Ok(write!(stdout().lock(), "{}", table.render_after(&mut self.layout))?)
     }
 

@@ -185,6 +185,12 @@ pub fn format_cpus(nano_cpus: u64) -> String {
     format!("{}", (nano_cpus as f64 / 1e7).round() / 100.0)
 }
 
+/// Returns a label and a text for each link of a chain of waits.
+pub fn describe_waits(chain: &[crate::v1::WaitLink]) -> Vec<(&'static str, String)> {
+    let labels = std::iter::once("Waiting").chain(std::iter::repeat("Because"));
+    labels.zip(chain).map(|(label, link)| (label, format!("{}: {}", link.name, link.reason))).collect()
+}
+
 /// Formats CPUs and memory, as far as they are not 0.
 pub fn format_resources(nano_cpus: u64, bytes: u64) -> String {
     let mut parts = Vec::new();

@@ -19,6 +19,7 @@ mod stack;
 mod task;
 mod visibility;
 mod volume;
+mod waits;
 
 pub(crate) use account::convert_record;
 pub(crate) use controller::convert_controllers;

@@ -33,3 +33,4 @@ mod several_controllers;
 mod single_services;
 mod stacks;
 mod upgrade;
+mod waits;

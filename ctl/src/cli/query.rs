@@ -1,6 +1,6 @@
 //! Arguments of `wharf get`, `describe`, `logs`, `status` and `events`.
 
-use super::Format;
+use super::{FieldPath, Format, ListOutput, columns::OutputParser};
 use clap::{
     Args,
     builder::{PossibleValue, PossibleValuesParser, TypedValueParser},
@@ -14,7 +14,9 @@ Examples:
   wharf get tasks shop/web --all -o wide
   wharf get services shop/web shop/db -o json
   wharf get tasks -l tier=db --state pending,failed
-  wharf get nodes --service shop/web")]
+  wharf get nodes --service shop/web
+  wharf get tasks -o custom-columns=NAME:.name,NODE:.node --no-headers
+  wharf get services -o wide --sort-by .used.memory")]
 pub struct Get {
     /// Kind of objects to list
     #[arg(value_parser = create_kind_parser())]
@@ -22,9 +24,15 @@ pub struct Get {
     /// Only list these objects; a stack stands for its services or tasks, and a service for its tasks
     #[arg(value_name = "NAME")]
     pub names: Vec<String>,
-    /// Output format
-    #[arg(short, long, default_value = "table", value_name = "FORMAT")]
-    pub output: Format,
+    /// Output format, or custom-columns=HEADER:PATH,... with paths into the JSON
+    #[arg(short, long, default_value = "table", value_name = "FORMAT", value_parser = OutputParser)]
+    pub output: ListOutput,
+    /// Sort by the value at this path into the JSON, such as .created
+    #[arg(long, value_name = "PATH", conflicts_with = "watch")]
+    pub sort_by: Option<FieldPath>,
+    /// Print tables without headers and totals
+    #[arg(long)]
+    pub no_headers: bool,
     /// After listing the objects, watch for changes
     #[arg(short, long)]
     pub watch: bool,
@@ -89,7 +97,9 @@ impl Get {
         Get {
             kind,
             names,
-            output,
+            output: output.into(),
+            sort_by: None,
+            no_headers: false,
             watch: false,
             all: false,
             stack,
@@ -99,6 +109,12 @@ impl Get {
             state,
             stale: false,
         }
+    }
+
+    /// Returns whether the chosen columns or the order need this field of the objects.
+    pub fn needs_field(&self, field: &str) -> bool {
+        let mut paths = self.output.columns.iter().map(|column| &column.path).chain(&self.sort_by);
+        paths.any(|path| path.starts_with(field))
     }
 }
 

@@ -1,5 +1,6 @@
 //! Commands that show objects of any kind.
 
+mod amounts;
 pub(super) mod events;
 mod filters;
 pub(super) mod get;

@@ -16,11 +16,15 @@ use crate::{
     },
     steps::{events::concerns, lists::full_name},
 };
-use std::io::{Write, stdout};
+use std::{
+    cmp::Reverse,
+    io::{Write, stdout},
+};
+use wharf_model::TaskState;
 use wharf_proto::{
-    display::{describe_routes, format_resources, list_further_settings},
-    kinds::{Described, Description, JOBS, KINDS, SERVICES, STACKS, TASKS},
-    v1::{Event, GetRequest, ImageUpdate, Kind, Network, Object, Route, Service, Stack},
+    display::{describe_routes, describe_waits, format_resources, list_further_settings},
+    kinds::{Described, Description, FromObject, JOBS, KINDS, SERVICES, STACKS, TASKS},
+    v1::{Event, GetRequest, ImageUpdate, Kind, Network, Object, Reservation, Route, Service, Stack, Task},
 };
 use wharf_units::text::{clean_output_line, escape_value};
 
@@ -65,7 +69,9 @@ pub(crate) async fn describe(client: &Client, args: &Describe) -> Result<()> {
         Kind::Node => {
             let node = found.first().ok_or_else(missing)?;
             let tasks = GetRequest { node: node.name(), ..list_request(Kind::Task) };
-            node.message().map(format_details).ok_or_else(missing)? + &format_tasks(client, &tasks).await?
+            let tasks = client.get(&tasks).await?;
+            let details = node.message().map(format_details).ok_or_else(missing)?;
+            [details, format_tasks(&tasks), format_reservations(tasks)].concat()
         }
         _ => found.first().and_then(Object::message).map(format_details).ok_or_else(missing)?,
     };
@@ -105,8 +111,11 @@ fn format_recent_events(events: &[Event], name: &str) -> String {
 /// Appends a line with a label, unless the value is empty.
 fn add_line(text: &mut String, label: &str, value: &str) {
     // The reason of a failure may quote the output of a program.
-    let value =
-        if matches!(label, "Message" | "Error") { clean_output_line(value) } else { escape_value(value) };
+    let value = if matches!(label, "Message" | "Error" | "Waiting" | "Because") {
+        clean_output_line(value)
+    } else {
+        escape_value(value)
+    };
     if !value.is_empty() {
         let start = format!("{:<LABEL_WIDTH$}", format!("{label}:"));
         text.push_str(&Style::detect().wrap(&start, LABEL_WIDTH, &[(Ink::Plain, &value)]));
@@ -127,14 +136,33 @@ fn format_details(message: &dyn Described) -> String {
     text
 }
 
-/// Returns an empty line and the table of the selected tasks, if there are any.
-async fn format_tasks(client: &Client, request: &GetRequest) -> Result<String> {
-    let tasks = client.get(request).await?;
-    Ok(if tasks.is_empty() {
+/// Returns an empty line and the table of the tasks, if there are any.
+fn format_tasks(tasks: &[Object]) -> String {
+    if tasks.is_empty() {
         String::new()
     } else {
-        format!("\n{}", object_table(&tasks, /* wide */ false).render())
-    })
+        format!("\n{}", object_table(tasks, /* wide */ false).render())
+    }
+}
+
+/// Returns the table of the live tasks that have reservations or limits. Those that reserve most come first.
+fn format_reservations(tasks: Vec<Object>) -> String {
+    let tasks = tasks.into_iter().filter_map(Task::from_object);
+    let live = tasks.filter(|task| !task.state().is_some_and(TaskState::is_final));
+    let mut amounts = Vec::from_iter(live.filter_map(|task| {
+        let resources = task.resources?;
+        let pair = [resources.reservations, resources.limits].map(Option::unwrap_or_default);
+        (pair != [Reservation::default(); 2]).then_some((task.name, pair))
+    }));
+    if amounts.is_empty() {
+        return String::new();
+    }
+    amounts.sort_by_key(|(_, [reserved, _])| Reverse((reserved.memory, reserved.nano_cpus)));
+    let rows = amounts.into_iter().map(|(name, pair)| {
+        let [reserved, limits] = pair.map(|amount| format_resources(amount.nano_cpus, amount.memory));
+        vec![name, reserved, limits]
+    });
+    format!("\nResources:\n{}", fit_table(vec!["TASK", "RESERVED", "LIMITS"], rows.collect()).render())
 }
 
 async fn describe_stack(client: &Client, stack: &Stack) -> Result<String> {
@@ -287,13 +315,12 @@ async fn describe_service(
     for route in describe_routes(routes, service) {
         add_line(&mut text, "Route", &route);
     }
-    add_line(&mut text, "Waiting", &service.waiting);
-    for (version, reason) in &service.unplaced {
-        add_line(&mut text, "Not placed", &format!("tasks of version {version}: {reason}"));
+    for (label, link) in describe_waits(&service.waits) {
+        add_line(&mut text, label, &link);
     }
     text.push_str(&format_settings(service));
     let tasks = GetRequest { service: service.name.clone(), ..list_request(Kind::Task) };
-    text.push_str(&format_tasks(client, &tasks).await?);
+    text.push_str(&format_tasks(&client.get(&tasks).await?));
     if !service.runs.is_empty() {
         text.push('\n');
         text.push_str(&run_table(service).render());

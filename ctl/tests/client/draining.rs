@@ -38,7 +38,13 @@ fn a_drain_waits_for_the_successors_also_at_a_new_leader() {
 #[test]
 fn the_rest_goes_at_once_before_a_timeout_and_the_last_line_names_what_lacks() {
     let reason = "its successor does not run yet".to_owned();
-    let shortfalls = vec![StrandedService { service: "shop/web".to_owned(), tasks: 2, running: 1, reason }];
+    let shortfalls = vec![StrandedService {
+        service: "shop/web".to_owned(),
+        tasks: 2,
+        running: 1,
+        reason,
+        is_idle: false,
+    }];
     let cluster = start_cluster(vec![
         Ok(DrainProgress { stop_time: 60_000, ..progress(2, 1) }),
         Ok(DrainProgress { starting: 2, ..progress(0, 0) }),

@@ -4,7 +4,9 @@ use crate::support::{Cluster, network, node, service, stack, task};
 use std::collections::BTreeMap;
 use wharf_proto::{
     kinds::FromObject,
-    v1::{Node, NodeDescription, Object, Reservation, Service, ServiceSpec, Task, Volume},
+    v1::{
+        Node, NodeDescription, Object, Reservation, Resources, Service, ServiceSpec, Task, Volume, WaitLink,
+    },
 };
 
 fn edit<T: FromObject + Into<Object>>(object: Object, change: impl FnOnce(&mut T)) -> Object {
@@ -150,8 +152,87 @@ fn the_wide_list_of_nodes_shows_what_is_reserved() {
         node.description =
             Some(NodeDescription { nano_cpus: 4_000_000_000, memory: 3000, ..NodeDescription::default() });
         node.reserved = Some(Reservation { nano_cpus: 1_000_000_000, memory: 2000 });
+        node.free = Some(Reservation { nano_cpus: 3_000_000_000, memory: 1000 });
     })]);
     let table = cluster.run(&["get", "nodes", "-o", "wide"]).expect_success();
-    let shares = Vec::from_iter(table.split_whitespace().filter(|word| word.ends_with('%')));
-    assert_eq!(shares, ["25%", "67%"], "{table}");
+    let shares = Vec::from_iter(table.split_whitespace().filter(|word| word.ends_with("%)")));
+    assert_eq!(shares, ["(25%)", "(67%)"], "{table}");
+    let total = table.lines().last().unwrap();
+    assert!(total.starts_with("Total of ready, active nodes: 4 CPUs"), "{table}");
+    // The fake controller has no measurements, which is not the same as an idle node.
+    assert!(total.contains("; free 3 CPUs") && total.ends_with("; used unknown"), "{table}");
+    assert_eq!(
+        cluster.run(&["get", "nodes", "-o", "wide", "--no-headers"]).expect_success().lines().count(),
+        1
+    );
+}
+
+#[test]
+fn scripts_choose_columns_and_their_order() {
+    let cluster = Cluster::start(1);
+    let create = |name: &str, tasks: u32, zone: &str| {
+        edit(node(name, "ready"), |node: &mut Node| {
+            node.tasks = tasks;
+            node.labels = label("example.com/zone", zone);
+            let runtimes = vec!["crun".to_owned(), "runc".to_owned()];
+            node.description = Some(NodeDescription { runtimes, ..NodeDescription::default() });
+        })
+    };
+    cluster.script.set_objects(vec![create("a10", 9, "east"), create("a2", 10, ""), create("a3", 2, "west")]);
+    let run = |line: &str| cluster.run(&Vec::from_iter(["get", "nodes"].into_iter().chain(line.split(' '))));
+    assert_eq!(
+        run(r"-o custom-columns=NAME:.name,ZONE:{.labels.example\.com/zone} --sort-by .tasks")
+            .expect_success(),
+        "NAME  ZONE\na3    west\na10   east\na2    <none>\n"
+    );
+    assert_eq!(run("-o name --sort-by .name").expect_success(), "a2\na3\na10\n");
+    let lists =
+        "a2 --no-headers -o custom-columns=A:.description.runtimes[*],B:.description.runtimes[1],C:.x";
+    assert_eq!(run(lists).expect_success(), "crun,runc  runc  <none>\n");
+    assert!(run("--no-headers").expect_success().starts_with("a10  ready"));
+    assert!(run("--sort-by .typo").err.contains("no object has a value"));
+    run("-o custom-columns=.name").expect_failure(2, &["NAME:.name"]);
+    run("--sort-by .ports[?(@.target==80)]").expect_failure(2, &["is not a path"]);
+
+    let mut watch = cluster.background(&["get", "nodes", "a3", "-w", "-o", "custom-columns=COUNT:.tasks"]);
+    assert_eq!([watch.read_line().trim(), watch.read_line().trim()], ["COUNT", "2"]);
+}
+
+#[test]
+fn a_node_is_described_with_the_reservations_of_its_tasks() {
+    let cluster = Cluster::start(1);
+    let reserve = |name: &str, state: &str, cpus: u64| {
+        edit(place(name, state, "a1", "ready"), |task: &mut Task| {
+            let reservations = Some(Reservation { nano_cpus: cpus * 1_000_000_000, memory: 0 });
+            task.resources = Some(Resources { reservations, ..Resources::default() });
+        })
+    };
+    cluster.script.set_objects(vec![
+        node("a1", "ready"),
+        reserve("shop/web.1", "running", 1),
+        reserve("shop/db.1", "running", 2),
+        reserve("shop/job.1", "complete", 3),
+    ]);
+    let text = cluster.run(&["describe", "node", "a1"]).expect_success();
+    let words = Vec::from_iter(text.split_whitespace()).join(" ");
+    assert!(words.ends_with("TASK RESERVED LIMITS shop/db.1 2 CPUs shop/web.1 1 CPUs"), "{text}");
+}
+
+#[test]
+fn a_chain_of_waits_is_described_link_by_link() {
+    let cluster = Cluster::start(1);
+    let link = |name: &str, reason: &str| WaitLink { name: name.to_owned(), reason: reason.to_owned() };
+    let waits = vec![link("shop/web.1", "waiting for db to start"), link("shop/db", "no nodes")];
+    cluster.script.set_objects(vec![
+        edit(service("shop/web", 0, 1), |service: &mut Service| service.waits.clone_from(&waits)),
+        edit(task("shop/web.1", "t1", "pending", "waiting for db to start"), |task: &mut Task| {
+            task.waits.clone_from(&waits);
+        }),
+    ]);
+    for name in ["shop/web", "shop/web.1"] {
+        let text = cluster.run(&["describe", name]).expect_success();
+        let chain =
+            "Waiting:        shop/web.1: waiting for db to start\nBecause:        shop/db: no nodes\n";
+        assert!(text.contains(chain) && !text.contains("Message:"), "{text}");
+    }
 }

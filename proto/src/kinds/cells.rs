@@ -65,6 +65,16 @@ impl Row {
     }
 }
 
+/// Formats the CPUs of some amounts; empty if they are unknown.
+pub(super) fn format_cpus_of(amounts: Option<crate::v1::Reservation>) -> String {
+    amounts.map(|amounts| crate::display::format_cpus(amounts.nano_cpus)).unwrap_or_default()
+}
+
+/// Formats the memory of some amounts; empty if they are unknown.
+pub(super) fn format_memory_of(amounts: Option<crate::v1::Reservation>) -> String {
+    amounts.map(|amounts| crate::display::format_bytes(amounts.memory)).unwrap_or_default()
+}
+
 /// Formats labels or options as `KEY=VALUE`, separated by commas.
 pub(super) fn format_labels(labels: &BTreeMap<String, String>) -> String {
     labels.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(",")

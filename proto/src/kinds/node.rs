@@ -1,6 +1,9 @@
 //! Describes nodes.
 
-use super::{Described, Description, Row, Value, cells::format_labels};
+use super::{
+    Described, Description, Row, Value,
+    cells::{format_cpus_of, format_labels, format_memory_of},
+};
 use crate::{
     display::{format_bytes, format_cpus, format_resources, format_share, node_state},
     v1::{Kind, Node},
@@ -10,10 +13,10 @@ use std::borrow::Cow;
 pub(super) const NODES: Description =
     Description { has_details: true, ..Description::new(Kind::Node, "node", "nodes", &["node", "no"]) };
 
-/// Formats a part of a capacity; empty if the capacity is unknown.
-fn format_percentage(part: u64, capacity: u64) -> String {
+/// Formats a part of a capacity with its share, as in `1.5 (38%)`; empty if the capacity is unknown.
+fn format_part(part: u64, capacity: u64, format: fn(u64) -> String) -> String {
     let rounded = (u128::from(part) * 100 + u128::from(capacity / 2)).checked_div(capacity.into());
-    rounded.map(|percent| format!("{percent}%")).unwrap_or_default()
+    rounded.map(|percent| format!("{} ({percent}%)", format(part))).unwrap_or_default()
 }
 
 impl Described for Node {
@@ -37,8 +40,12 @@ impl Described for Node {
             .with("ADDRESS", machine.address)
             .with_wide("CPUS", format_cpus(machine.nano_cpus))
             .with_wide("MEMORY", format_bytes(machine.memory))
-            .with_wide("RESERVED CPUS", format_percentage(reserved.nano_cpus, machine.nano_cpus))
-            .with_wide("RESERVED MEMORY", format_percentage(reserved.memory, machine.memory))
+            .with_wide("RESERVED CPUS", format_part(reserved.nano_cpus, machine.nano_cpus, format_cpus))
+            .with_wide("RESERVED MEMORY", format_part(reserved.memory, machine.memory, format_bytes))
+            .with_wide("FREE CPUS", format_cpus_of(self.free))
+            .with_wide("FREE MEMORY", format_memory_of(self.free))
+            .with_wide("USED CPUS", format_cpus_of(self.used))
+            .with_wide("USED MEMORY", format_memory_of(self.used))
             .with_wide("PLATFORM", format!("{}/{}", platform.os, platform.architecture))
             .with_wide("KERNEL", machine.kernel)
             .with_wide("CGROUPS", machine.cgroups)
@@ -53,6 +60,7 @@ impl Described for Node {
         let machine = self.description.clone().unwrap_or_default();
         let platform = machine.platform.unwrap_or_default();
         let reserved = self.reserved.unwrap_or_default();
+        let (free, limits) = (self.free.unwrap_or_default(), self.limits.unwrap_or_default());
         let state = format!("{} since ", node_state(self));
         let message = format!(" {}", self.message);
         let address = match machine.translated_address.as_str() {
@@ -72,7 +80,9 @@ impl Described for Node {
             .with("CNI lists", machine.conf_lists.join(", "))
             .with("Agent", machine.version)
             .with("Capacity", format_resources(machine.nano_cpus, machine.memory))
-            .with("Reserved", format_resources(reserved.nano_cpus, reserved.memory));
+            .with("Reserved", format_resources(reserved.nano_cpus, reserved.memory))
+            .with("Free", format_resources(free.nano_cpus, free.memory))
+            .with("Sum of limits", format_resources(limits.nano_cpus, limits.memory));
         for device in &machine.devices {
             // `device.tasks` tasks may each use the whole device, so the sum of all reservations is divided
             // by that number.

@@ -1,6 +1,9 @@
 //! Describes services.
 
-use super::{Described, Description, Removal, Row, Value};
+use super::{
+    Described, Description, Removal, Row, Value,
+    cells::{format_cpus_of, format_memory_of},
+};
 use crate::{
     display::{format_ports, format_running, service_image},
     v1::{Kind, RemoveServiceRequest, Service},
@@ -68,6 +71,8 @@ impl Described for Service {
             .with("IMAGE", Value::Image(service_image(self)))
             .with("PORTS", format_ports(self))
             .with("ROLLOUT", if self.removing { "removing" } else { rollout.as_str() })
+            .with_wide("USED CPUS", format_cpus_of(self.used))
+            .with_wide("USED MEMORY", format_memory_of(self.used))
             // `template` is the number of the current version.
             .with_wide("VERSION", self.template)
             .with_wide("ID", &self.id)

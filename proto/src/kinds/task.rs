@@ -2,7 +2,7 @@
 
 use super::{Described, Description, Row, Value};
 use crate::{
-    display::{format_port, format_share, listed_task_state, task_state},
+    display::{describe_waits, format_port, format_share, listed_task_state, task_state},
     v1::{Kind, PublishedPort, Task},
 };
 use std::borrow::Cow;
@@ -46,6 +46,7 @@ impl Described for Task {
     fn details(&self) -> Row {
         let signal = self.signal.map(|signal| format!(" (signal {signal})")).unwrap_or_default();
         let oom = if self.oom_killed { " (out of memory)" } else { "" };
+        let repeats_wait = self.waits.first().is_some_and(|link| link.reason == self.message);
         let mut lines = Row::default()
             .with("Task", &self.name)
             .with("Id", &self.id)
@@ -57,7 +58,11 @@ impl Described for Task {
                 Value::Joined(vec![task_state(self).into(), " since ".into(), Value::Time(self.since)]),
             )
             .with("Desired", &self.desired)
-            .with("Message", &self.message)
+            .with("Message", if repeats_wait { "" } else { self.message.as_str() });
+        for (label, text) in describe_waits(&self.waits) {
+            lines = lines.with(label, text);
+        }
+        lines = lines
             .with("Created", Value::Time(self.created))
             .with("Started", Value::Time(self.started.unwrap_or(0)))
             .with("Restarts", self.restarts)

@@ -89,6 +89,13 @@ fn wait_for_measurements(cluster: &Cluster) {
         );
     }
     cluster.wait_for_output("stats --since 7d", &["MAX CPU", "shop/web", "shop/worker"]);
+    for object in ["nodes a1", "services shop/web"] {
+        let read =
+            || cluster.run_line(&format!("get {object} --no-headers -o custom-columns=USED:.used.memory"));
+        wait_until("the list has the used memory", 120, read, |text| {
+            text.trim().parse::<u64>().is_ok_and(|bytes| bytes > 0)
+        });
+    }
 }
 
 /// Takes the worker out of its stack after its restart, and returns the ID of its last task.

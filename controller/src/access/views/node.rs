@@ -23,7 +23,10 @@ impl View for v1::Node {
             .into_iter()
             .filter(|node| filter.selects_node(node) && filter.selects_name_or_id(&node.name, &node.id));
         selected.map(|node| {
-            (SortKey { number: node.id.0, ..SortKey::from_name(&node.name) }, convert_node(state, node))
+            // A watch converts all its nodes after each change, so a list must not visit all tasks.
+            let limits = (!filter.names.is_empty()).then(|| sum_limits(state, node));
+            let view = v1::Node { limits, ..convert_node(state, node) };
+            (SortKey { number: node.id.0, ..SortKey::from_name(&node.name) }, view)
         })
     }
 
@@ -34,6 +37,16 @@ impl View for v1::Node {
     }
 }
 
+fn sum_limits(state: &State, node: &model::Node) -> v1::Reservation {
+    let mut sum = v1::Reservation::default();
+    let load = state.load(node.id);
+    for template in load.tasks.iter().filter_map(|id| state.template_of(state.task(*id)?)) {
+        sum.nano_cpus = sum.nano_cpus.saturating_add(template.resources.limits.nano_cpus);
+        sum.memory = sum.memory.saturating_add(template.resources.limits.memory);
+    }
+    sum
+}
+
 /// Converts a node, with its number of tasks and reserved resources.
 pub(crate) fn convert_node(state: &State, node: &model::Node) -> v1::Node {
     let load = state.load(node.id);
@@ -41,6 +54,10 @@ pub(crate) fn convert_node(state: &State, node: &model::Node) -> v1::Node {
     // A missing program limits the node only while the cluster needs it, which its agent does not know.
     let needed = wharf_problems::list_needed_programs(state, node);
     description.limitations.extend(needed.into_iter().map(|(program, text)| (program.to_owned(), text)));
+    let free = v1::Reservation {
+        nano_cpus: description.nano_cpus.saturating_sub(load.reserved.nano_cpus),
+        memory: description.memory.saturating_sub(load.reserved.memory),
+    };
     v1::Node {
         id: node.id.to_string(),
         name: node.name.clone(),
@@ -54,6 +71,9 @@ pub(crate) fn convert_node(state: &State, node: &model::Node) -> v1::Node {
         untrusted: !state.is_trusted(node),
         tasks: u32::try_from(load.tasks.len()).unwrap_or(u32::MAX),
         reserved: Some(load.reserved.into()),
+        free: Some(free),
+        limits: None,
+        used: None,
         reserved_devices: load.device_use().map(|(name, used)| (name.clone(), *used)).collect(),
         directories: state
             .directories_on(node.id)

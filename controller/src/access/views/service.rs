@@ -14,6 +14,7 @@ use wharf_units::text::escape_value;
 use super::{
     Affected, Filter, SortKey, View, brief,
     visibility::{find_owner_by_id, redact_container},
+    waits,
 };
 use crate::{core::Core, leader::offload::map_in_parallel};
 use wharf_engine::redact_written_settings;
@@ -37,7 +38,7 @@ use wharf_replicated::{
     event::Event,
     feasibility::{Candidate, check_placement_rules, find_eligible_slots},
     list_skipped_slots,
-    state::State,
+    state::{State, Wait},
     update_policy::find_policy,
 };
 
@@ -163,6 +164,9 @@ fn select_service(
     }
     let mut view =
         if filter.is_brief { brief::convert_service(service) } else { convert_service(state, service) };
+    if !filter.is_brief {
+        view.waits = waits::trace_service(state, service, &view, filter.rights.as_ref());
+    }
     // A request without names lists services, and so does not ask for a specific container.
     if filter.names.is_empty() {
         omit_request(&mut view);
@@ -332,7 +336,7 @@ fn describe_wait(
     has_too_few_tasks: bool,
 ) -> Option<String> {
     if let Some(dependency) = find_unmet_dependency(state, service) {
-        return Some(dependency);
+        return Some(dependency.describe(state, service));
     }
     if let Some(cause) = no_eligible_node
         && cause.is_temporary
@@ -411,6 +415,8 @@ pub fn convert_service(state: &State, service: &model::Service) -> v1::Service {
         image_update: describe_image_update(state, service).map(Box::new),
         next_run: find_next_run(service).map_or(0, |time| time.0),
         runs: convert_executions(state, service),
+        waits: Vec::new(),
+        used: None,
     }
 }
 
@@ -535,14 +541,13 @@ fn omit_request(service: &mut v1::Service) {
 }
 
 /// Returns the dependency for which a service waits before its tasks start or its update continues.
-fn find_unmet_dependency(state: &State, service: &model::Service) -> Option<String> {
+pub(super) fn find_unmet_dependency<'a>(state: &'a State, service: &'a model::Service) -> Option<Wait<'a>> {
     let is_between_runs = service.spec.has_runs() && service.running_execution().is_none();
     let needs_no_tasks = service.removing || state.is_stopped(service) || service.spec.is_asleep();
     if is_between_runs || needs_no_tasks {
         return None;
     }
-    let wait = dependency::find_unmet_for_first_tasks(state, service, service.template_version)?;
-    Some(wait.describe(state, service))
+    dependency::find_unmet_for_first_tasks(state, service, service.template_version)
 }
 
 fn convert_rollout(state: &State, service: &model::Service, rollout: &model::Rollout) -> v1::Rollout {

@@ -9,6 +9,7 @@ use wharf_units::text::escape_value;
 use super::{
     Affected, Filter, SortKey, View, brief,
     visibility::{find_owner_by_id, redact_container},
+    waits,
 };
 use crate::core::Core;
 use wharf_engine::redact_written_settings;
@@ -134,8 +135,12 @@ fn select_task(filter: &Filter, state: &State, task: &model::Task) -> Option<(So
         Slot::Node(node) => node.0,
     };
     let key = SortKey { name: service.name.to_string(), number, id: Some(Reverse(task.id.0)) };
-    let view =
+    let mut view =
         if filter.is_brief { brief::convert_task(state, service, task) } else { convert_task(state, task) };
+    // A chain visits the tasks of several services, which is too much for each task of a list.
+    if !filter.is_brief && !filter.names.is_empty() {
+        view.waits = waits::trace_task(state, task, filter.rights.as_ref());
+    }
     Some((key, view))
 }
 
@@ -232,6 +237,11 @@ pub fn convert_task(state: &State, task: &model::Task) -> v1::Task {
             .map(|(name, share)| (name.clone(), u32::from(*share)))
             .collect(),
         restarts: task.restarts,
+        resources: state.template_of(task).map(|template| v1::Resources {
+            limits: Some(template.resources.limits.into()),
+            pids_limit: template.resources.pids_limit,
+            reservations: Some(template.resources.reservations.into()),
+        }),
         ..summarize_task(state, task)
     }
 }

@@ -58,6 +58,7 @@ fn convert_progress(state: &State, node: &Node, now: Timestamp) -> DrainProgress
         tasks: count(shortfall.missing),
         running: count(shortfall.running),
         reason: shortfall.reason.clone(),
+        is_idle: false,
     });
     DrainProgress {
         leaving: count(leaving),

@@ -64,6 +64,7 @@ async fn find_stranded_services(state: &Arc<State>, node: NodeId) -> Vec<Strande
         tasks: count(stranded.tasks),
         running: count(stranded.running),
         reason: stranded.reason,
+        is_idle: stranded.is_idle,
     });
     converted.collect()
 }

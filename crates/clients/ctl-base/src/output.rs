@@ -17,7 +17,7 @@ pub use cells::measure;
 pub use fit::{find_terminal_width, fit_table};
 pub use lines::{clean_lines, print_exact, print_json_line, print_line, print_name, print_sentence};
 pub use style::{Ink, Style};
-pub use table::{Layout, Table};
+pub use table::{Layout, Table, hide_headers};
 
 use std::io::{IsTerminal, stdout};
 

@@ -2,7 +2,7 @@
 //!
 //! Most kinds are listed with a `GetRequest`. Routes, certificates and images have calls of their own.
 
-use super::{filters::Filters, states, watch::watch};
+use super::{amounts, filters::Filters, states, watch::watch};
 use crate::{
     cli::{Format, Get},
     client::{Client, into_services, list_request},
@@ -23,6 +23,9 @@ use wharf_proto::{
 /// # Errors
 /// If the request fails, or a name is unknown.
 pub(crate) async fn get(client: &Client, args: Get) -> Result<()> {
+    if args.no_headers {
+        output::hide_headers();
+    }
     match list_or_watch(client, args).await {
         Err(failure) if failure.cause.missing_kind == "service" => {
             Err(explain_removal(client, failure).await)
@@ -53,7 +56,7 @@ async fn list_or_watch(client: &Client, args: Get) -> Result<()> {
                 "images cannot be selected by name or watched; to list them, use: wharf image ls",
             ));
         }
-        return crate::steps::images::list::list_context_registry(client, args.output).await;
+        return crate::steps::images::list::list_context_registry(client, &args).await;
     }
     let kind = args.kind.kind;
     let lists_jobs = *args.kind == JOBS;
@@ -72,9 +75,10 @@ async fn list_or_watch(client: &Client, args: Get) -> Result<()> {
             )),
         };
     }
+    let format = args.output.format;
     // The column STATE is only added on a terminal or on request, so that scripts get the columns that they
     // know.
-    let shows_states = matches!(args.output, Format::Table | Format::Wide)
+    let shows_states = matches!(format, Format::Table | Format::Wide)
         && !args.stale
         && (output::find_terminal_width().is_some() || filters.has_states());
     let mut objects = fetch(client, &requests).await?;
@@ -82,19 +86,37 @@ async fn list_or_watch(client: &Client, args: Get) -> Result<()> {
         objects.retain(is_job);
     }
     filters.retain(&mut objects, &filters.read_related(client).await?);
+    // These values come from the nodes, so they are only requested if they are needed.
+    if !args.stale && !objects.is_empty() {
+        match kind {
+            Kind::Volume if format != Format::Name || args.sort_by.is_some() => {
+                crate::steps::volumes::sizes::add_sizes(client, &mut objects).await;
+            }
+            Kind::Node | Kind::Service
+                if (format == Format::Wide && !lists_jobs) || args.needs_field("used") =>
+            {
+                amounts::add_usage(client, kind, &mut objects).await;
+            }
+            _ => {}
+        }
+    }
+    let objects = output::sort_items(objects, args.sort_by.as_ref(), output::to_json)?;
+    if !args.output.columns.is_empty() {
+        return output::print_columns(&objects, &args.output.columns, output::to_json);
+    }
     if lists_jobs {
         let problems = if shows_states { states::read_problems(client).await } else { None };
-        return print_jobs(objects, &problems.unwrap_or_default(), args.output);
+        return print_jobs(objects, &problems.unwrap_or_default(), format);
     }
     match kind {
         Kind::Service | Kind::Stack if shows_states && !objects.is_empty() => {
-            states::print_with_states(client, kind, &objects, args.output == Format::Wide).await
+            states::print_with_states(client, kind, &objects, format == Format::Wide).await
         }
-        Kind::Volume if !args.stale && args.output != Format::Name => {
-            crate::steps::volumes::sizes::add_sizes(client, &mut objects).await;
-            print_list(&objects, args.output)
+        Kind::Node if format == Format::Wide && !args.no_headers => {
+            print_list(&objects, format)?;
+            amounts::print_totals(&objects)
         }
-        _ => print_list(&objects, args.output),
+        _ => print_list(&objects, format),
     }
 }
 

@@ -9,7 +9,10 @@ use crate::{
     cli::{Format, Get},
     client::Client,
     failure::{Failure, Result},
-    output::{find_terminal_width, fit_rows, print_line, print_name, print_value},
+    output::{
+        find_terminal_width, fit_rows, print_columns, print_line, print_name, print_value, serialize_item,
+        sort_items,
+    },
     steps::routes::{fetch_certificates, fetch_routes},
 };
 use wharf_problems::find_certificate_problems;
@@ -38,7 +41,7 @@ async fn list_routes(client: &Client, stack: &str, args: &Get, filters: &Filters
     let Routes { routes, problems, .. } = fetch_routes(client, stack).await?;
     let mut routes = select(routes, &args.names, filters)?;
     // Only tables are sorted by name. Scripts get the routes in the order in which the proxy tries them.
-    if matches!(args.output, Format::Table | Format::Wide) {
+    if matches!(args.output.format, Format::Table | Format::Wide) {
         routes.sort_by(|one, other| (&one.stack, &one.name).cmp(&(&other.stack, &other.name)));
         // If a route reports no problem itself, show the one that `wharf status` has for it.
         let cluster_problems = read_problems(client).await.unwrap_or_default();
@@ -46,7 +49,7 @@ async fn list_routes(client: &Client, stack: &str, args: &Get, filters: &Filters
             route.problem = explain_route(&cluster_problems, &format!("{}/{}", route.stack, route.name));
         }
     }
-    print_list(&routes, args.output)?;
+    print_list(routes, args)?;
     if args.names.is_empty() {
         for problem in &problems {
             eprintln!("warning: {}: {}", problem.service, problem.text);
@@ -59,14 +62,14 @@ async fn list_certificates(client: &Client, stack: &str, args: &Get, filters: &F
     let mut certificates = fetch_certificates(client).await?.certificates;
     certificates
         .retain(|certificate| stack.is_empty() || certificate.stacks.iter().any(|name| name == stack));
-    if matches!(args.output, Format::Table | Format::Wide) {
+    if matches!(args.output.format, Format::Table | Format::Wide) {
         for certificate in certificates.iter_mut().filter(|certificate| certificate.problem.is_empty()) {
             if let Some(problem) = find_certificate_problems(certificate).pop() {
                 certificate.problem = format!("{}. {}", problem.title, problem.reason);
             }
         }
     }
-    print_list(&select(certificates, &args.names, filters)?, args.output)
+    print_list(select(certificates, &args.names, filters)?, args)
 }
 
 /// Returns the items with these names, or all items without names, as far as the filters select them. Fails
@@ -87,7 +90,12 @@ fn select<T: Described + FromObject + Into<Object>>(
     Ok(objects.into_iter().filter_map(T::from_object).collect())
 }
 
-fn print_list<T: Described + serde::Serialize>(items: &[T], format: Format) -> Result<()> {
+fn print_list<T: Described + serde::Serialize>(items: Vec<T>, args: &Get) -> Result<()> {
+    let items = sort_items(items, args.sort_by.as_ref(), serialize_item)?;
+    if !args.output.columns.is_empty() {
+        return print_columns(&items, &args.output.columns, serialize_item);
+    }
+    let format = args.output.format;
     match format {
         Format::Json | Format::Yaml => print_value(&items, format),
         Format::Name => items.iter().try_for_each(|item| print_name(&item.name())),
@@ -97,7 +105,7 @@ fn print_list<T: Described + serde::Serialize>(items: &[T], format: Format) -> R
         }
         Format::Table | Format::Wide => {
             let mut table = fit_rows(items.iter().map(T::row), format == Format::Wide);
-            if find_terminal_width().is_none() {
+            if find_terminal_width().is_none() && !args.no_headers {
                 table.wrap_last_column(PROBLEM_WIDTH);
             }
             print_line(table.render().trim_end())

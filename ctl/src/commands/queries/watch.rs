@@ -2,7 +2,7 @@
 
 use super::filters::{Filters, Related};
 use crate::{
-    cli::Format,
+    cli::ListOutput,
     client::Client,
     failure::{NOT_FOUND, Result},
     output::ObjectPrinter,
@@ -29,14 +29,14 @@ const RELATED_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) async fn watch(
     client: &Client,
     request: GetRequest,
-    format: Format,
+    output: ListOutput,
     filters: &Filters,
 ) -> Result<()> {
     let mut list = WatchedList {
         filters,
         // Events never change, and only drop out of the history by their age.
         remembers: request.kind() != Kind::Event,
-        printer: ObjectPrinter::new(format),
+        printer: ObjectPrinter::new(output),
         related: Related::default(),
         known: BTreeMap::new(),
         shown: BTreeSet::new(),

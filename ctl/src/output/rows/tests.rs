@@ -96,8 +96,8 @@ shop/web  replicated  5/6      web:1  8080->80,127.0.0.1:8080->80  updating
 ";
     assert_eq!(render(object::Object::Service(Box::new(service.clone())), false), expected);
     let expected = "\
-NAME      MODE        RUNNING  UPDATED  IMAGE  PORTS                        ROLLOUT   VERSION  ID  AGE  MESSAGE
-shop/web  replicated  5/6      4        web:1  8080->80,127.0.0.1:8080->80  updating  2        a        1 of 1 nodes: not enough memory
+NAME      MODE        RUNNING  UPDATED  IMAGE  PORTS                        ROLLOUT   USED CPUS  USED MEMORY  VERSION  ID  AGE  MESSAGE
+shop/web  replicated  5/6      4        web:1  8080->80,127.0.0.1:8080->80  updating                          2        a        1 of 1 nodes: not enough memory
 ";
     assert_eq!(render(object::Object::Service(Box::new(service)), true), expected);
 }
@@ -215,7 +215,8 @@ a1    ready  active        3      10.0.0.1
 ";
     assert_eq!(render(object::Object::Node(node.clone()), false), expected);
     let wide = render(object::Object::Node(node), true);
-    assert!(wide.contains("  2     4GiB    0%             0%               linux/amd64  "), "{wide}");
+    let words = Vec::from_iter(wide.split_whitespace()).join(" ");
+    assert!(words.contains(" 2 4GiB 0 (0%) ") && words.contains(" (0%) linux/amd64 "), "{wide}");
     assert!(wide.contains("disk=ssd"), "{wide}");
     let with_trouble = |trouble: &str, shutting_down| {
         let description =

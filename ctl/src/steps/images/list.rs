@@ -1,7 +1,7 @@
 //! Lists the images of a registry or of the local store, for `wharf image ls` and `wharf get images`.
 
 use crate::{
-    cli::{Format, ListImages, NodeSelection, RegistryArgs},
+    cli::{Format, Get, ListImages, RegistryArgs},
     client::Client,
     failure::Result,
     output::{self, Table, format_bytes, print_line},
@@ -47,13 +47,21 @@ pub(crate) async fn list(client: Option<&Client>, args: ListImages) -> Result<()
 ///
 /// # Errors
 /// If neither the context nor the cluster has a registry, or it is unreachable.
-pub(crate) async fn list_context_registry(client: &Client, output: Format) -> Result<()> {
-    let access = RegistryArgs::default();
-    list(
-        Some(client),
-        ListImages { registry: None, access, local: false, nodes: NodeSelection::default(), output },
-    )
-    .await
+pub(crate) async fn list_context_registry(client: &Client, args: &Get) -> Result<()> {
+    let registry = registry::select_registry(Some(client), None).await?;
+    // The order may depend on details that the chosen format does not show.
+    let detailed = match args.output.format {
+        Format::Table if args.sort_by.is_some() => Format::Wide,
+        Format::Name if args.sort_by.is_some() => Format::Json,
+        format => format,
+    };
+    let found = list_registry(Some(client), &registry, &RegistryArgs::default(), detailed).await?;
+    let found = output::sort_items(found, args.sort_by.as_ref(), output::serialize_item)?;
+    if args.output.columns.is_empty() {
+        print_images(found, args.output.format)
+    } else {
+        output::print_columns(&found, &args.output.columns, output::serialize_item)
+    }
 }
 
 /// Returns an entry for each tag in a registry, with the details that `format` shows.

@@ -149,7 +149,7 @@ pub(super) async fn wait_for_restart(
             || limit.ends_within(Duration::ZERO, started.elapsed())
         {
             let Service { name, running, .. } = service;
-            return Ok(Some(StrandedService { service: name, tasks, running, reason: String::new() }));
+            return Ok(Some(StrandedService { service: name, tasks, running, ..StrandedService::default() }));
         }
         sleep(POLL_INTERVAL).await;
     }

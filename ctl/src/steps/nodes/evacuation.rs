@@ -108,8 +108,9 @@ async fn report_jobs(client: &Client, node: &str) {
 
 /// Describes the tasks of a service that the drain of a node stops without a replacement.
 fn describe_impact(service: &StrandedService) -> String {
-    let StrandedService { service, tasks, running, reason } = service;
+    let StrandedService { service, tasks, running, reason, is_idle } = service;
     match running {
+        _ if *is_idle => format!("{service}: {reason}"),
         0 => format!("{service} has no running tasks: {reason}"),
         _ => format!("{service} lost {tasks} of {} tasks: {reason}", tasks + running),
     }
@@ -223,11 +224,14 @@ mod tests {
     #[test]
     fn the_impact_of_a_drain_is_described() {
         let reason = "1 of 2 nodes: volume shop_data is on a1".to_owned();
-        let lost = StrandedService { service: "shop/db".to_owned(), tasks: 1, running: 0, reason };
+        let lost =
+            StrandedService { service: "shop/db".to_owned(), tasks: 1, running: 0, reason, is_idle: false };
         assert_eq!(
             describe_impact(&lost),
             "shop/db has no running tasks: 1 of 2 nodes: volume shop_data is on a1"
         );
+        let stopped = StrandedService { is_idle: true, reason: "it is stopped".to_owned(), ..lost.clone() };
+        assert_eq!(describe_impact(&stopped), "shop/db: it is stopped");
         let fewer = StrandedService { running: 2, reason: "no room".to_owned(), ..lost };
         assert_eq!(describe_impact(&fewer), "shop/db lost 1 of 3 tasks: no room");
     }

@@ -139,6 +139,8 @@ impl NodeScope {
         match object {
             Object::Node(node) => is_own_node(&node.id),
             Object::Task(task) => {
+                // A chain of waits leads to services on other nodes.
+                task.waits.clear();
                 let service = || task.service_id.parse().ok().and_then(|id| state.service(id));
                 // `listed` contains settings of the service, so a task with this field needs a readable
                 // service.
@@ -182,6 +184,7 @@ impl NodeScope {
         let tasks = state.tasks_of(stored.id).filter(|task| task.node == Some(self.0));
         let active = tasks.filter(|task| !task.is_final() || stored.is_standalone());
         let templates: BTreeSet<u64> = active.map(|task| task.template_version).collect();
+        service.waits.clear();
         service.history.retain(|version| templates.contains(&version.version));
         if !templates.contains(&service.template)
             && let Some(spec) = &mut service.spec

@@ -10,9 +10,9 @@ use wharf_model::{Progress, RUN_STACK, ReleaseOutcome, RolloutState, TaskState};
 use wharf_proto::{
     differences::Disclosure,
     display::{
-        compare_versions, describe_origin, describe_routes, find_release_of, format_bytes, format_cpus,
-        format_ports, format_running, list_further_settings, service_image, shorten_image_digest,
-        strip_digest,
+        compare_versions, describe_origin, describe_routes, describe_waits, find_release_of, format_bytes,
+        format_cpus, format_ports, format_running, list_further_settings, service_image,
+        shorten_image_digest, strip_digest,
     },
     v1::{
         Event, GetRequest, ImageUpdate, Kind, Release, Reservation, Route, Service, Task, service_spec::Mode,
@@ -96,6 +96,12 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
         }
         (render_problems_on(&link("service", "name", &service.name), &problems, rights))
         (render_rollout(&service, rights))
+        @if !service.waits.is_empty() {
+            section #waits {
+                h2 { "Why it waits" }
+                ol { @for (_, text) in describe_waits(&service.waits) { li { (clean_output(&text)) } } }
+            }
+        }
         @if service.has_runs() { section #runs { h2 { "Runs" } (jobs::render_runs(&service)) } }
         section #tasks {
             h2 { "Tasks" }

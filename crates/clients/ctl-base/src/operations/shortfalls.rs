@@ -18,7 +18,8 @@ pub fn join_shortfalls(
 /// Returns the part of a drain's last line that names the services which lose tasks; empty if none does.
 pub fn summarize_impact(stranded: &[StrandedService]) -> String {
     let effects = Vec::from_iter(stranded.iter().map(
-        |StrandedService { service, tasks, running, .. }| match running {
+        |StrandedService { service, tasks, running, is_idle, .. }| match running {
+            _ if *is_idle => format!("{service} cannot start without it"),
             0 => format!("{service} is down"),
             _ => format!("{service} lacks {}", count_tasks(*tasks as usize)),
         },

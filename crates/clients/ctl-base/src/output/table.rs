@@ -10,12 +10,20 @@ use super::{
     measure, note_commands, use_colours,
 };
 use comfy_table::{Cell, Color, ColumnConstraint, ContentArrangement, Width, presets::NOTHING};
+use std::sync::atomic::{AtomicBool, Ordering};
 use wharf_units::text::{clean_output_line, escape_value};
 
 /// Start of the lines below a row.
 const NOTE_INDENT: &str = "    ";
 /// Columns that can quote the output of a program. All others have names and values.
 const OUTPUT_COLUMNS: [&str; 5] = ["MESSAGE", "PROBLEM", "REASON", "RESULT", "ERROR"];
+
+static HIDES_HEADERS: AtomicBool = AtomicBool::new(false);
+
+/// Lets all tables of this process omit their line of headers, for `--no-headers`.
+pub fn hide_headers() {
+    HIDES_HEADERS.store(true, Ordering::Relaxed);
+}
 
 /// Table for the terminal. Cells for which the terminal is too narrow are printed below their row.
 pub struct Table {
@@ -151,7 +159,8 @@ impl Table {
     /// Returns the text of the table, without trailing spaces.
     pub fn render(&self) -> String {
         let layout = self.choose_layout();
-        let has_headers = !self.headers.is_empty() && self.continued.is_none();
+        let has_headers =
+            !self.headers.is_empty() && self.continued.is_none() && !HIDES_HEADERS.load(Ordering::Relaxed);
         let mut table = comfy_table::Table::new();
         table.load_style(NOTHING);
         table.set_content_arrangement(ContentArrangement::Disabled);

@@ -31,6 +31,8 @@ pub struct DrainImpact {
     pub running: usize,
     /// Reason why the lost tasks cannot run on other nodes.
     pub reason: String,
+    /// True if the service is stopped or asleep. It loses no task, but cannot start.
+    pub is_idle: bool,
 }
 
 /// Returns the services that would lose tasks if `node` were drained, assuming that every agent does what it
@@ -57,11 +59,11 @@ pub fn preview_drain(state: &State, node: NodeId) -> Result<Vec<DrainImpact>, Re
     let sleepers = list_sleepers(state, &after, &BTreeSet::from([node]))?.into_iter().filter_map(|sleeper| {
         let Fate::Stranded(reason) = sleeper.fate else { return None };
         let reason = format!("it is asleep, and cannot wake: {reason}");
-        Some(DrainImpact { service: sleeper.service, tasks: 1, running: 0, reason })
+        Some(DrainImpact { service: sleeper.service, tasks: 1, running: 0, reason, is_idle: true })
     });
     let stopped = list_stranded_stops(state, &after)?.into_iter().map(|stopped| {
         let reason = format!("it is stopped, and cannot start: {}", stopped.reason);
-        DrainImpact { service: stopped.service, tasks: 1, running: 0, reason }
+        DrainImpact { service: stopped.service, tasks: 1, running: 0, reason, is_idle: true }
     });
     Ok(impacts.chain(sleepers).chain(stopped).collect())
 }
@@ -115,5 +117,5 @@ fn find_impact(after: &State, service: &Service, node: NodeId) -> Option<DrainIm
         // The service continues on other nodes.
         _ => return None,
     };
-    Some(DrainImpact { service: service.name.clone(), tasks: lost_tasks, running, reason })
+    Some(DrainImpact { service: service.name.clone(), tasks: lost_tasks, running, reason, is_idle: false })
 }

@@ -110,6 +110,22 @@ impl State {
         (is_held_back || planted_bugs::is_active(Bug::PointAwaitedInVain)).then_some(Wait::Point)
     }
 
+    /// Returns the result of [`State::find_service_wait`] if the scheduler has recorded that the tasks of
+    /// this version wait. That spares the search for all other versions.
+    #[must_use]
+    pub fn find_recorded_wait<'a>(&'a self, service: &'a Service, version: u64) -> Option<Wait<'a>> {
+        if service.waits.contains(&version) { self.find_service_wait(service, version) } else { None }
+    }
+
+    /// Returns what a task waits for, at whichever gate it is.
+    #[must_use]
+    pub fn find_wait(&self, task: &Task) -> Option<Wait<'_>> {
+        if task.node.is_none() && task.is_wanted() {
+            return self.find_recorded_wait(self.service(task.service)?, task.template_version);
+        }
+        self.find_task_wait(task)
+    }
+
     /// Returns whether a successor of `service` waits for the data of another service, whose successors wait
     /// for its own, also through further services. None of them starts before all old tasks of a service have
     /// stopped, so these cannot go one by one.
