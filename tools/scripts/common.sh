@@ -48,7 +48,7 @@ install_dev_tools() {
 }
 
 # Tools that come from conda-forge, because Debian 12 does not have them.
-conda_tools=(applications forge_tools message_tools newest_docker_clients traefik)
+conda_tools=(api_clients applications forge_tools message_tools newest_docker_clients traefik)
 
 need_micromamba() {
     command -v micromamba >/dev/null ||
@@ -241,6 +241,20 @@ install_python_tools() {
     python3 -m venv "$python_tools" && "$python_tools/bin/pip" install -q --disable-pip-version-check --no-compile \
         opentelemetry-proto==1.46.2 "${route_libraries[@]}" || die "cannot install Python's libraries; see the messages of pip above"
     touch "$python_tools/complete"
+}
+
+# Clients for the examples of docs/api.md.
+api_clients=$root_dir/target/api-clients
+
+# Installs grpcurl from conda-forge, because Debian 12 does not have it, and Python's gRPC from PyPI.
+install_api_clients() {
+    [ ! -e "$api_clients/complete" ] || return 0
+    print_step "Installing grpcurl and grpcio in $api_clients"
+    rm -rf "$api_clients"
+    install_from_conda "$api_clients/grpcurl" grpcurl=1.9.3
+    python3 -m venv "$api_clients/python" && "$api_clients/python/bin/pip" install -q --disable-pip-version-check --no-compile \
+        grpcio==1.86.1 grpcio-tools==1.86.1 || die "cannot install grpcio; see the messages of pip above"
+    touch "$api_clients/complete"
 }
 
 # Installs Debian's Chromium, and Playwright, which drives it.

@@ -9,6 +9,7 @@ mod lines;
 mod neighbours;
 mod network_packing;
 mod plans;
+mod public_calls;
 mod registry;
 mod removals;
 mod text_lengths;

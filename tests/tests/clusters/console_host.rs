@@ -120,6 +120,7 @@ fn a_link_logs_one_browser_in(cluster: &Cluster) -> String {
     assert_eq!(status, 303, "{response}");
     assert!(redeem(cluster, &link, URL).1.contains("was used or has expired"));
 
+    assert!(response.contains("; Max-Age=43200;"), "a login lasts for 12 hours: {response}");
     let cookie = find_cookie(&response);
     assert_eq!(["/stacks", "/users"].map(|path| request(cluster, path, &["-H", &cookie]).0), [200, 403]);
     let socket =

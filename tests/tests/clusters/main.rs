@@ -28,6 +28,7 @@ mod compose_oracle;
 mod compose_placement;
 mod compose_restarts;
 mod console;
+mod console_forms;
 mod console_host;
 mod controllers;
 mod csi_drivers;

@@ -9,8 +9,8 @@ use std::{
     time::{Duration, Instant},
 };
 use wharf_tests::{
-    Cluster, Host, Ntfy, Options, Process, directory_contains, find_message_tool, import_busybox, wait_for,
-    wait_until,
+    Cluster, Console, Host, Ntfy, Options, Process, directory_contains, find_message_tool, import_busybox,
+    wait_for, wait_until,
 };
 
 const SERVER: &str = "10.88.0.61";
@@ -100,6 +100,15 @@ fn add_mail_targets(cluster: &Cluster, servers: &Servers) {
     );
     assert!(added.status.success(), "{}", String::from_utf8_lossy(&added.stderr));
     assert_eq!(servers.wait_for("ops@example.org", 1)[0]["title"], "Prüfung: Test message from Wharf");
+
+    let console = Console::open(cluster);
+    let add_in_console = |url: &str| console.post("add-target", &["name=desk", &format!("url={url}")]);
+    let refusal = add_in_console(&url);
+    assert!(refusal.contains("TLS with the mail server fails") && !refusal.contains(PASSWORD), "{refusal}");
+    let answer = add_in_console(&format!("smtp://{SERVER}:25/?from=wharf@example.org&to=desk@example.org"));
+    assert!(answer.contains("has accepted a test message"), "{answer}");
+    assert_eq!(servers.wait_for("desk@example.org", 1)[0]["title"], "Test message from Wharf");
+    assert!(console.post("remove-target", &["name=desk"]).contains("is removed"));
 
     // A test needs all recipients. Later messages go to the recipients that exist.
     let file = cluster.write_file("url.txt", &create_url(PASSWORD, 465, "gone@example.org,boss@example.org"));

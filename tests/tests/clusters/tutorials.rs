@@ -3,6 +3,7 @@
 
 #![allow(clippy::unwrap_used, reason = "this is a test; clippy only sees that of test functions")]
 
+mod api;
 mod installation;
 mod output;
 pub(crate) mod reader;
@@ -55,7 +56,7 @@ exec "$0" -D -e -r -f /dev/null -h "$PWD/host_key" -o PidFile=none -o StrictMode
 "#;
 
 /// Starts another machine with SFTP, on which the user's home is `directory`.
-fn start_file_server(cluster: &Cluster, directory: &str) -> (Host, Process) {
+pub(crate) fn start_file_server(cluster: &Cluster, directory: &str) -> (Host, Process) {
     fs::create_dir(directory).unwrap();
     let host = cluster.add_host("files", 62);
     let sshd = format!("{}/../target/ssh-server/sshd", env!("CARGO_MANIFEST_DIR"));

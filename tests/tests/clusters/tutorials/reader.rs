@@ -97,7 +97,7 @@ impl<'a> Reader<'a> {
         while let Some(line) = self.lines.get(next).filter(|line| !line.starts_with("## ")).cloned() {
             next += 1;
             let comment = line.strip_prefix("<!-- ").and_then(|rest| rest.strip_suffix(" -->"));
-            if line == "```yaml" {
+            if ["```yaml", "```sh", "```python"].contains(&line.as_str()) {
                 let end = self.find_line(next, |line| line == "```");
                 fs::write(self.directory.join(&file_name), self.lines[next..end].join("\n") + "\n").unwrap();
                 next = end + 1;
