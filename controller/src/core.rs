@@ -143,7 +143,7 @@ impl Core {
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
                 Err(error) => {
-                    let advice = "; use `--stale` to read this controller's possibly stale data";
+                    let advice = "; `wharf get --stale` reads this controller's possibly stale data";
                     return Err(Status::unavailable(format!("{error}{advice}")));
                 }
             }
@@ -154,5 +154,5 @@ impl Core {
 /// Returns the error of a read without a leader.
 #[must_use]
 pub fn no_leader_error() -> Status {
-    Status::unavailable("no leader is known; use `--stale` to read this controller's possibly stale data")
+    Status::unavailable("no leader is known; `wharf get --stale` reads this controller's possibly stale data")
 }

@@ -163,7 +163,12 @@ async fn add_target(call: &Call, request: &AddTargetRequest) -> Result<WriteResp
         // Check the connection before the test, so that a refusal is not reported as a failed test.
         admit(&state, call.rights(), /* stack */ None, &host, port).await?;
         drop(state);
-        send_test(call, &spec, "; the target was not stored. To store it anyway, use --no-test").await?;
+        send_test(
+            call,
+            &spec,
+            "; the target was not stored. To store it anyway, use wharf notify add with --no-test",
+        )
+        .await?;
     }
     write(call, &request.request_id, command).await
 }

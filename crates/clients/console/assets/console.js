@@ -81,6 +81,7 @@ function patch(html, { append, prepare } = {}) {
   template.innerHTML = html;
   showTimes(template.content);
   prepare?.(template.content);
+  document.dispatchEvent(new CustomEvent("patching", { detail: template.content }));
   const focused = [];
   for (let element = document.activeElement; element; element = element.parentElement) focused.push(element);
   for (const part of [...template.content.children]) {
@@ -88,6 +89,7 @@ function patch(html, { append, prepare } = {}) {
     if (target && part.hasAttribute("data-append")) append(target, [...part.children]);
     else if (target) morph(target, part);
   }
+  document.dispatchEvent(new CustomEvent("patched"));
   // A button can disappear because it has worked. The keyboard then continues at its former place.
   const heir = focused.find((element) => element.isConnected);
   if (heir && heir !== document.activeElement) {

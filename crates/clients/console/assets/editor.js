@@ -112,7 +112,8 @@ async function openFile(opened) {
 form.addEventListener("input", noteChange);
 // Browsers ask before they drop the user's work, unless it has just been applied.
 addEventListener("beforeunload", (event) => {
-  if (!document.body.hasAttribute("data-leaving") && file.value !== file.defaultValue) event.preventDefault();
+  const hasChanges = [...form.querySelectorAll("textarea")].some((field) => field.value !== field.defaultValue);
+  if (!document.body.hasAttribute("data-leaving") && hasChanges) event.preventDefault();
 });
 form.addEventListener("submit", () => {
   if (form.ariaBusy) return;

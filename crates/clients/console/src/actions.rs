@@ -16,12 +16,12 @@ use maud::Markup;
 use tonic::Status;
 use wharf_client::{request_id, stops::Switch};
 use wharf_proto::v1::{
-    ApproveSourceRequest, DismissNoticeRequest, PromoteRolloutRequest, RestartServiceRequest,
-    SetAvailabilityRequest, SiteCertificateRequest, SourceRequest, proxy_api_client::ProxyApiClient,
+    ApproveSourceRequest, DismissNoticeRequest, Kind, PromoteRolloutRequest, RestartServiceRequest,
+    SetAvailabilityRequest, SiteCertificateRequest, SourceRequest, Stack, proxy_api_client::ProxyApiClient,
 };
 
 use crate::{
-    api::{Result, Visitor},
+    api::{Result, Visitor, list_request},
     compose, drains,
     html::{count, render_notice},
     pages::source,
@@ -176,6 +176,18 @@ async fn make_call(visitor: &Visitor, action: &str, form: &Fields) -> Result<Rep
         _ => return Err(Status::not_found("there is no such action; load the page again")),
     };
     Ok(Reply::done(&done))
+}
+
+/// Names the stacks in a form's field that do not exist, which may be mistyped. Patterns are not checked.
+async fn describe_unknown_stacks(visitor: &Visitor, field: &str) -> Result<Option<String>> {
+    let mut names: Vec<&str> = field.split([',', ' ']).collect();
+    names.retain(|name| !name.is_empty() && !name.contains('*'));
+    if !names.is_empty() {
+        let stacks: Vec<Stack> = visitor.get(list_request(Kind::Stack)).await?;
+        names.retain(|name| stacks.iter().all(|stack| stack.name != *name));
+    }
+    Ok((!names.is_empty())
+        .then(|| format!("there is no stack {} yet; check the spelling", names.join(" or "))))
 }
 
 /// Returns the name of the object that an action destroys, if the user has typed it.

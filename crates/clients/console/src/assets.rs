@@ -8,7 +8,7 @@ use std::{
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
 /// Name, media type and content of each file.
-const ASSETS: [(&str, &str, &str); 8] = [
+const ASSETS: [(&str, &str, &str); 9] = [
     ("console.css", "text/css; charset=utf-8", include_str!("../assets/console.css")),
     ("console.js", SCRIPT, include_str!("../assets/console.js")),
     ("editor.js", SCRIPT, include_str!("../assets/editor.js")),
@@ -16,6 +16,7 @@ const ASSETS: [(&str, &str, &str); 8] = [
     ("login.js", SCRIPT, include_str!("../assets/login.js")),
     ("logs.js", SCRIPT, include_str!("../assets/logs.js")),
     ("shell.js", SCRIPT, include_str!("../assets/shell.js")),
+    ("tables.js", SCRIPT, include_str!("../assets/tables.js")),
     ("icon.svg", "image/svg+xml", include_str!("../assets/icon.svg")),
 ];
 

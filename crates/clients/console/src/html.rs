@@ -47,6 +47,11 @@ pub(crate) fn render_time(millis: u64, format: &'static str) -> Markup {
     }
 }
 
+/// Renders a number of bytes, by which a table can be sorted.
+pub(crate) fn render_size(bytes: u64) -> Markup {
+    html! { span data-value=(bytes) { (wharf_proto::display::format_bytes(bytes)) } }
+}
+
 /// Renders a command, which a click selects.
 pub(crate) fn render_command(command: &str) -> Markup {
     html! { code .command { (command) } }

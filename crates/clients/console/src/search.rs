@@ -84,7 +84,7 @@ async fn read_objects(visitor: &Visitor, text: &str) -> Result<Vec<Object>> {
         requests.push(list_request(Kind::Account));
     }
     // There can be a million tasks, so they are not listed. One is looked up only if the text is its whole
-    // ID, or looks like its whole name, `STACK/SERVICE.SLOT`.
+    // ID, or looks like its whole name, `STACK/SERVICE.SLOT`. Without the stack, the services tell that name.
     if text.parse::<TaskId>().is_ok() || text.split_once('/').is_some_and(|(_, rest)| rest.contains('.')) {
         requests.push(GetRequest { names: vec![text.to_owned()], ..list_request(Kind::Task) });
     }
@@ -96,8 +96,22 @@ async fn read_objects(visitor: &Visitor, text: &str) -> Result<Vec<Object>> {
     // Only a failure to list the services fails the search, because it means that the cluster does not
     // answer. The other requests can also fail for an unknown task, or for a kind that the leader does not
     // have yet.
-    let others = others.into_iter().filter_map(Result::ok).flatten();
-    Ok(others.chain(services?).collect())
+    let others: Vec<Object> = others.into_iter().filter_map(Result::ok).flatten().collect();
+    let services = services?;
+    let lookups: Vec<_> = complete_task_names(&services, text)
+        .into_iter()
+        .map(|name| visitor.get::<Object>(GetRequest { names: vec![name], ..list_request(Kind::Task) }))
+        .collect();
+    let tasks = join_all(lookups).await.into_iter().filter_map(Result::ok).flatten();
+    Ok(others.into_iter().chain(tasks).chain(services).collect())
+}
+
+/// Returns the full names that a text such as `web.2` can mean: one for each stack with that service.
+fn complete_task_names(services: &[Object], text: &str) -> Vec<String> {
+    let Some((service, slot)) = text.split_once('.') else { return Vec::new() };
+    let names = services.iter().map(Object::name);
+    let named = names.filter(|name| name.split_once('/').is_some_and(|(_, short)| short == service));
+    named.take(MAX_RESULTS).map(|name| format!("{name}.{slot}")).collect()
 }
 
 fn describe(found: Object) -> Option<Entry> {

@@ -137,6 +137,28 @@ def deploy(console):
     expect(page.locator("#tasks .state.good")).to_have_count(3)
     expect(page.locator("#tasks .usage").first).to_contain_text(re.compile("%.*[1-9][0-9]*[KM]iB"))
     console.inspect("stack")
+    sort_tasks(console)
+    page.evaluate("post('find', new URLSearchParams({name: 'web.2'}))")
+    console.shows("#results", "shop/web.2")
+    page.evaluate("post('add-secret', new URLSearchParams({name: 'shop_key', value: 'x'}))")
+    console.shows("#notice", "choose another name, or replace it")
+    page.evaluate("post('silence', new URLSearchParams({stack: 'shpo', hours: 1}))")
+    console.shows("#notice", "there is no stack shpo")
+    page.evaluate("post('silence', new URLSearchParams({stack: 'shpo', hours: 0}))")
+    console.shows("#notice", "The silence has ended")
+
+
+def sort_tasks(console):
+    tasks = console.page.locator("#tasks")
+    names = ["shop/db.1", "shop/web.1", "shop/web.2"]
+    for expected in (names, names[::-1]):
+        tasks.locator("[data-sort]").first.click()
+        expect(tasks.locator("tbody td:first-child")).to_have_text(expected)
+    expect(tasks.locator("[data-memory]")).to_have_count(3)
+    tasks.locator("[data-sort=memory]").click()
+    expect(tasks.locator("[aria-sort=descending]")).to_contain_text("memory")
+    used = tasks.locator("[data-memory]").evaluate_all("all => all.map(cell => Number(cell.dataset.memory))")
+    assert used == sorted(used, reverse=True), used
 
 
 def update(console):

@@ -1,16 +1,16 @@
 //! Adds, tests and removes the targets (channels) of notifications, and silences problems.
 
-use tonic::Status;
+use tonic::{Code, Status};
 use wharf_client::request_id;
 use wharf_proto::{
     history::HOUR,
     v1::{AddTargetRequest, SetSilenceRequest, TargetRequest},
 };
 
-use super::{Reply, parse_number};
+use super::{Reply, describe_unknown_stacks, parse_number};
 use crate::{
     api::{Result, Visitor},
-    html::count,
+    html::{count, render_notice},
     route::Fields,
 };
 
@@ -25,8 +25,12 @@ pub(super) async fn set_silence(visitor: &Visitor, form: &Fields) -> Result<Repl
         ));
     }
     let duration = hours.saturating_mul(HOUR);
+    let unknown = if hours > 0 { describe_unknown_stacks(visitor, &stack).await? } else { None };
     let request = SetSilenceRequest { request_id: request_id(), problem, stack, node, duration };
     visitor.notify_api().set_silence(request).await?;
+    if let Some(unknown) = unknown {
+        return Ok(Reply::Show(render_notice(Err(&format!("The silence is stored, but {unknown}.")))));
+    }
     Ok(Reply::done(&match hours {
         0 => "The silence has ended.".to_owned(),
         _ => format!("Silenced for {}.", count(hours, "hour")),
@@ -42,7 +46,13 @@ pub(super) async fn add_target(visitor: &Visitor, form: &Fields) -> Result<Reply
         critical_only: form.get("severity") == "critical",
         ..AddTargetRequest::default()
     };
-    visitor.notify_api().add_target(request).await?;
+    visitor.notify_api().add_target(request).await.map_err(|status| match status.code() {
+        // The cluster's message suggests a command-line option.
+        Code::Aborted => {
+            Status::already_exists(format!("there is already a target {name}; choose another name"))
+        }
+        _ => status,
+    })?;
     Ok(Reply::done(&format!("Target {name} is stored, and has accepted a test message.")))
 }
 

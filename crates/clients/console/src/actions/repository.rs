@@ -75,7 +75,10 @@ async fn run_job(
     // After the timeout, the spawned reader keeps running, so the leader does not cancel the job.
     match timeout(REPLY_TIMEOUT, tokio::spawn(wait_for_end(progress, /* omissions */ None))).await {
         Ok(Ok(result)) => result.map(|_| Reply::done(done)),
-        _ => Ok(Reply::done("This takes longer. The page of the repository shows the result.")),
+        // This is no success: the storage may hang, and the form must keep its input for another attempt.
+        _ => Err(Status::deadline_exceeded(
+            "the storage has not answered yet; the cluster keeps trying, and the page of the repository shows the result",
+        )),
     }
 }
 
@@ -104,6 +107,9 @@ fn read_storage(form: &Fields) -> Result<(String, BTreeMap<String, Bytes>)> {
     if kind == "sftp" && form.get("known_hosts").trim().is_empty() {
         return Err(Status::invalid_argument("enter the keys of the server, as ssh-keyscan prints them"));
     }
+    if kind == "s3" && ["access_key", "secret_key"].into_iter().any(|key| form.get(key).trim().is_empty()) {
+        return Err(Status::invalid_argument("enter the access key and the secret key"));
+    }
     let purposes: &[&'static str] = match kind {
         "s3" => &["access_key", "secret_key"],
         "sftp" => &["ssh_key", "known_hosts"],
@@ -129,17 +135,23 @@ mod tests {
     fn only_the_fields_of_the_chosen_storage_count() {
         let read = |kind: &str| {
             let form = format!(
-                "kind={kind}&s3=s3:host/a&sftp=u@host:/a&secret_key=+b+&ssh_key=c%0D%0Ad&known_hosts=e"
+                "kind={kind}&s3=s3:host/a&sftp=u@host:/a&access_key=a&secret_key=+b+&ssh_key=c%0D%0Ad&known_hosts=e"
             );
             read_storage(&Fields::parse(form.as_bytes())).map(|storage| format!("{storage:?}"))
         };
-        assert_eq!(read("s3").unwrap(), r#"("s3:host/a", {"secret_key": b"b"})"#);
+        assert_eq!(read("s3").unwrap(), r#"("s3:host/a", {"access_key": b"a", "secret_key": b"b"})"#);
         assert_eq!(
             read("sftp").unwrap(),
             r#"("sftp:u@host:/a", {"known_hosts": b"e\n", "ssh_key": b"c\nd\n"})"#
         );
         assert!(read("directory").is_err() && read("password").is_err());
         assert_eq!(create_default_policy().keep.len(), 3);
+    }
+
+    #[test]
+    fn s3_needs_both_keys() {
+        let refusal = read_storage(&Fields::parse(b"kind=s3&s3=host/a&secret_key=b")).unwrap_err();
+        assert!(refusal.message().contains("access key"), "{refusal}");
     }
 
     #[test]

@@ -55,7 +55,7 @@ pub(super) async fn store(visitor: &Visitor, form: &Fields, mode: StoreMode) -> 
     };
     visitor.api().store_file(request).await.map_err(|status| match status.code() {
         // The cluster's message suggests a command-line option, which does not help in the console.
-        Code::AlreadyExists => Status::already_exists(format!(
+        Code::Aborted if !replace => Status::already_exists(format!(
             "there is already a secret {name}; choose another name, or replace it"
         )),
         _ => status,

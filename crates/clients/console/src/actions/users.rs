@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use maud::html;
 use tonic::Status;
 use wharf_client::request_id;
 use wharf_identity::{AccessToken, ClusterUrl, OneTimeCode};
@@ -13,9 +14,10 @@ use wharf_proto::v1::{
 };
 use wharf_units::CommandLine;
 
-use super::Reply;
+use super::{Reply, describe_unknown_stacks};
 use crate::{
     api::{Result, Visitor, list_request, read_clock},
+    html::render_notice,
     pages::access::render_invitation,
     route::Fields,
 };
@@ -66,8 +68,12 @@ pub(super) async fn add(visitor: &Visitor, form: &Fields, registry: Option<&str>
         ..AccessRecord::default()
     };
     let request = StoreAccessRequest { request_id: request_id(), record: Some(record), try_provider: false };
+    let unknown = describe_unknown_stacks(visitor, form.get("stacks")).await?;
     visitor.api().store_access(request).await?;
-    Ok(Reply::Show(render_invitation(name, &code.to_string(), expires)))
+    Ok(Reply::Show(html! {
+        (render_invitation(name, &code.to_string(), expires))
+        @if let Some(unknown) = unknown { (render_notice(Err(&format!("{name} is added, but {unknown}.")))) }
+    }))
 }
 
 /// Returns one role for each of the stacks, which commas or spaces separate: `deploy` and `a, b` yield

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use tokio::{sync::mpsc, time::timeout};
-use tonic::{Status, Streaming};
+use tonic::{Code, Status, Streaming};
 use wharf_client::request_id;
 use wharf_proto::v1::{
     Kind, NoArguments, RemoveVolumeRequest, SavedCopy, UndeleteVolumeRequest, Volume, VolumeJobProgress,
@@ -126,7 +126,15 @@ pub(super) async fn remove(visitor: &Visitor, form: &Fields) -> Result<Reply> {
 pub(super) async fn undelete(visitor: &Visitor, form: &Fields) -> Result<Reply> {
     let (id, name) = (form.get("id").to_owned(), form.get("name").to_owned());
     let new_name = Some(form.get("as").trim()).filter(|new| *new != name).unwrap_or_default().to_owned();
+    let wanted = if new_name.is_empty() { name.clone() } else { new_name.clone() };
     let request = UndeleteVolumeRequest { request_id: request_id(), id, name, new_name };
-    visitor.api().undelete_volume(request).await?;
+    if let Err(status) = visitor.api().undelete_volume(request).await {
+        // The cluster's message about a taken name suggests a command-line option.
+        if status.code() == Code::Aborted && visitor.find::<Volume>(Kind::Volume, &wanted).await.is_ok() {
+            let message = format!("there is already a volume {wanted}; enter another name beside the button");
+            return Err(Status::already_exists(message));
+        }
+        return Err(status);
+    }
     Ok(Reply::Open("volumes".to_owned()))
 }

@@ -86,6 +86,10 @@ pub(super) fn load_stack(edit: Edit) -> Result<(Stack, Vec<Finding>), Vec<Findin
         Err(_) => project.compose_files().first().cloned().unwrap_or_default(),
     };
     let variables_file = find_variables_file(&project, &name);
+    let is_renamed = project.compose_files().contains(&path)
+        && !form.get("path").is_empty()
+        && super::project::read_text(&project, &path)
+            .is_some_and(|stored| find_name_line(&stored) != find_name_line(form.get("file")));
     let mut write = |path: &str, text: &str| {
         write_text(&mut project, path, text).map_err(|error| fail(format!("cannot change {path}: {error}")))
     };
@@ -117,12 +121,24 @@ pub(super) fn load_stack(edit: Edit) -> Result<(Stack, Vec<Finding>), Vec<Findin
     let loaded = project.loader().load_stack(&input);
     match loaded {
         Ok(mut stack) => {
-            let warnings = std::mem::take(&mut stack.warnings).into_iter().map(to_finding).collect();
+            let mut warnings: Vec<Finding> =
+                std::mem::take(&mut stack.warnings).into_iter().map(to_finding).collect();
+            if is_renamed {
+                warnings.push(Finding::warning(
+                    "name: has no effect here, because an edit keeps the name of its stack; for a new stack, \
+                     paste the file under Deploy",
+                ));
+            }
             Ok((stack, warnings))
         }
         Err(ApplyError::InvalidFile(errors)) => Err(errors.0.into_iter().map(to_finding).collect()),
         Err(error) => Err(fail(error.to_string())),
     }
+}
+
+/// Returns the line of a Compose file that names its stack.
+fn find_name_line(text: &str) -> Option<&str> {
+    text.lines().find(|line| line.starts_with("name:")).map(str::trim_end)
 }
 
 /// Checks that a text needs no files beside it, and returns the name of its stack.

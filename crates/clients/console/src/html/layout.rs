@@ -41,7 +41,7 @@ pub(crate) fn render_page(visitor: Option<&Visitor>, view: &View) -> Markup {
                 link rel="icon" href=(link_asset("icon.svg"));
                 link rel="stylesheet" href=(link_asset("console.css"));
                 // A page without a script of its own may have graphs.
-                @for script in ["console.js", view.script.unwrap_or("graphs.js")] {
+                @for script in ["tables.js", "console.js", view.script.unwrap_or("graphs.js")] {
                     script defer src=(link_asset(script)) {}
                 }
             }

@@ -15,11 +15,14 @@ use super::{
     addresses::Addresses,
     render_age, render_state,
     table::{
-        Column::{Actions, Extra, Main},
+        Column::{Actions, Extra, Main, Usage},
         Table, cells,
     },
 };
-use crate::{live::usage::render_placeholder, route::link};
+use crate::{
+    live::usage::{render_placeholder, render_unmeasured},
+    route::link,
+};
 
 pub(crate) fn link_service(name: &str) -> Markup {
     html! { a href=(link("service", "name", name)) { (name) } }
@@ -87,13 +90,13 @@ pub(crate) fn render_tasks(tasks: &[Task], rights: &Rights) -> Markup {
         Main("State"),
         Extra("Node"),
         Extra("Version"),
-        Main("CPU and memory"),
+        Usage,
         Extra("Restarts"),
         Extra("Since"),
         Actions,
     ];
     let table = Table { name: "tasks", columns, empty: "There are no tasks.", command: "wharf get tasks" };
-    table.render_first(200, tasks, |task| {
+    let rows = table.render_first(200, tasks, |task| {
         let state =
             html! { (render_task_state(task)) @if !task.message.is_empty() { small { (clean_output(&task.message)) } } };
         // Only the task of a standalone container has `container`. Its permissions depend on its labels,
@@ -121,7 +124,8 @@ pub(crate) fn render_tasks(tasks: &[Task], rights: &Rights) -> Markup {
                 actions
             ],
         )
-    })
+    });
+    html! { (rows) (render_unmeasured(tasks)) }
 }
 
 pub(crate) fn render_ended_tasks(tasks: &[Task]) -> Markup {

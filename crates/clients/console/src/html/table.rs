@@ -1,4 +1,4 @@
-//! Tables with a limited number of rows.
+//! Tables with a limited number of rows. The browser sorts them: see `assets/tables.js`.
 
 use maud::{Markup, html};
 
@@ -13,6 +13,8 @@ pub(crate) enum Column {
     Main(&'static str),
     /// Column that narrow screens leave out.
     Extra(&'static str),
+    /// Live CPU and memory usage of a task. Rows can be sorted by either.
+    Usage,
     /// Buttons and links. Only screen readers get its heading.
     Actions,
 }
@@ -20,12 +22,16 @@ pub(crate) enum Column {
 impl Column {
     /// Returns the text above a cell on a phone, whose tables have no headings.
     fn label(self) -> Option<&'static str> {
-        if let Column::Main(name) = self { Some(name) } else { None }
+        match self {
+            Column::Main(name) => Some(name),
+            Column::Usage => Some("CPU and memory"),
+            Column::Extra(_) | Column::Actions => None,
+        }
     }
 
     fn class(self) -> Option<&'static str> {
         match self {
-            Column::Main(_) => None,
+            Column::Main(_) | Column::Usage => None,
             Column::Extra(_) => Some("extra"),
             Column::Actions => Some("row-actions"),
         }
@@ -163,10 +169,15 @@ impl Table<'_> {
 }
 
 fn render_heading(column: Column) -> Markup {
+    // `key` names the data attribute that has the value of a cell, if it has one.
+    let render_sorter = |label: &str, key: &str| {
+        html! { span data-sort=(key) tabindex="0" title="Sort by this" { (label) } }
+    };
     html! {
         th scope="col" class=[column.class()] {
             @match column {
-                Column::Main(name) | Column::Extra(name) => (name),
+                Column::Main(name) | Column::Extra(name) => (render_sorter(name, "value")),
+                Column::Usage => { (render_sorter("CPU", "cpu")) " and " (render_sorter("memory", "memory")) }
                 Column::Actions => span .unseen { "Actions" },
             }
         }

@@ -13,7 +13,7 @@ use wharf_proto::{
     v1::{Stats, Task, Usage, interaction::What, server_frame::Frame},
 };
 
-use crate::api::Visitor;
+use crate::{api::Visitor, html::render_command};
 
 /// Largest number of tasks that a page measures. Each needs a stream from its node.
 const MAX_MEASURED: usize = 30;
@@ -37,6 +37,19 @@ pub(crate) fn select_measured(tasks: &[Task]) -> Vec<String> {
 /// Renders the element that gets the readings of a task. A new version of the page leaves its content alone.
 pub(crate) fn render_placeholder(task: &Task) -> Markup {
     html! { @if is_measurable(task) { span id={ "usage-" (task.id) } .usage data-keep {} } }
+}
+
+/// Says that some tasks have no readings, because a ranking of the others would look complete.
+pub(crate) fn render_unmeasured(tasks: &[Task]) -> Markup {
+    let running = tasks.iter().filter(|task| is_measurable(task)).count();
+    html! {
+        @if running > MAX_MEASURED {
+            p .muted .more {
+                "CPU and memory are measured for " (MAX_MEASURED) " of " (running) " tasks. For all: "
+                (render_command("wharf stats"))
+            }
+        }
+    }
 }
 
 /// Streams of readings.
@@ -114,7 +127,7 @@ fn render_reading(task: &str, usage: &Usage, loads: &VecDeque<u64>) -> Markup {
     };
     let points: String = loads.iter().rev().enumerate().map(place).collect();
     html! {
-        span id={ "usage-" (task) } .usage {
+        span id={ "usage-" (task) } .usage data-cpu=[loads.back()] data-memory=(usage.memory) {
             svg viewBox="0 0 62 20" aria-hidden="true" { polyline points=(points) {} }
             span { @if let Some(load) = loads.back() { (load / 10) "." (load % 10) " %" } }
             span {

@@ -80,7 +80,9 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
     let title = if stack.is_empty() { "Deploy".to_owned() } else { format!("Edit {stack}") };
     let summary = match (stack, &project) {
         ("", _) => "Paste or open a Compose file.",
-        (_, Some(_)) => "This is the file as it was last applied.",
+        (_, Some(_)) => {
+            "This is the file as it was last applied. It lacks later changes, such as scaling or another image."
+        }
         (_, None) => {
             "The cluster has no file of this stack. Docker's clients and older ones store none. Paste or open it."
         }

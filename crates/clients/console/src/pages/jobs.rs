@@ -107,7 +107,7 @@ fn render_backups(volumes: &[Volume], rights: &Rights, filter: &str) -> Markup {
     let table = Table {
         name: "backups",
         columns: &[Main("Volume"), Main("Last backup"), Main("Next backup"), Extra("Schedule"), Actions],
-        empty: "No volume has backups. Written volumes are saved each night once the cluster has a repository.",
+        empty: "No volume has backups. Written volumes get them once the cluster has a repository with nightly backups.",
         command: "wharf volume ls",
     };
     table.render_matching(filter, volumes, |found| {

@@ -4,7 +4,7 @@
 use futures::future::try_join_all;
 use maud::{Markup, html};
 use wharf_proto::{
-    display::{format_bytes, strip_digest},
+    display::strip_digest,
     kinds::{Cell, Described, Page, Value},
     v1::Object,
 };
@@ -15,7 +15,7 @@ use crate::{
     html::{
         escape_lines,
         objects::link_services,
-        render_age, render_commands, render_list_heading, render_time,
+        render_age, render_commands, render_list_heading, render_size, render_time,
         table::{Column, Row, Table},
     },
 };
@@ -73,7 +73,7 @@ fn render_value(value: &Value) -> Markup {
         Value::Code(text) => html! { code .whole { (escape_lines(text)) } },
         Value::Image(image) => html! { code { (strip_digest(image)) } },
         Value::Services(names) => link_services(names),
-        Value::Size(bytes) => html! { (format_bytes(*bytes)) },
+        Value::Size(bytes) => render_size(*bytes),
         Value::Age(millis) => render_age(*millis),
         Value::Time(millis) | Value::Distance(millis) | Value::Due(millis) => render_time(*millis, "full"),
         Value::Joined(values) => html! { @for value in values { (render_value(value)) } },

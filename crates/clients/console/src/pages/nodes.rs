@@ -116,7 +116,7 @@ fn render_use(node: &Node, used: Option<&NodeUse>) -> [Markup; 3] {
         node.description.as_ref().map_or((0, 0), |machine| (machine.nano_cpus, machine.memory));
     let render = |part: Option<u64>, reserved: u64, total: u64, format: fn(u64) -> String| {
         html! {
-            span .whole {
+            span .whole data-value=[part] {
                 strong { @if let Some(part) = part { (format(part)) } @else { "?" } }
                 " of " (format(total))
             }

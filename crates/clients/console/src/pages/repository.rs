@@ -28,7 +28,11 @@ pub(crate) async fn fetch(visitor: &Visitor) -> Result<ClusterRepository> {
 pub(super) async fn load(visitor: &Visitor) -> Result<View> {
     visitor.require(Action::Manage)?;
     let (repository, jobs) = tokio::try_join!(fetch(visitor), read_jobs(visitor))?;
-    let summary = "The cluster saves its state there each hour, and each written volume each night.";
+    let summary = if repository.policy.is_some() && repository.volume_schedule.is_none() {
+        "The cluster saves its state there. The nightly backups of volumes are off."
+    } else {
+        "The cluster saves its state there each hour, and each written volume each night."
+    };
     let refusal = find_failure(&jobs).filter(|job| job.kind == CHANGE_JOB);
     let content = html! {
         (render_heading("Repository for backups", summary))

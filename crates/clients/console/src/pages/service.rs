@@ -136,6 +136,9 @@ fn sum_limits(service: &Service) -> Limits {
 fn render_actions(service: &Service, rights: &Rights) -> Markup {
     let allows = |action| service.stack != RUN_STACK && rights.allows(action, &service.stack);
     let mode = service.spec.as_ref().and_then(|spec| spec.mode);
+    // A service that scales by itself can have no replicas and still wake up.
+    let has_no_replicas =
+        matches!(mode, Some(Mode::Replicated(mode)) if mode.replicas == 0) && service.scaling.is_none();
     html! {
         // A job with parameters needs values for them, which a button cannot provide.
         @if allows(Action::Restart) && service.parameters().is_empty() && service.stopped == 0 {
@@ -146,7 +149,11 @@ fn render_actions(service: &Service, rights: &Rights) -> Markup {
             }
         }
         @if allows(Action::Restart) {
-            @if service.stopped == 0 { (buttons::render_stop(&service.name)) } @else { (buttons::render_start(&service.name)) }
+            @if service.stopped > 0 {
+                (buttons::render_start(&service.name))
+            } @else if !has_no_replicas {
+                (buttons::render_stop(&service.name))
+            }
         }
         @if let Some(Mode::Replicated(mode)) = mode {
             @if allows(Action::Scale) { (buttons::render_scale(&service.name, mode.replicas)) }

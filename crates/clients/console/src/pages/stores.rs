@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use wharf_client::removals::list_deleted_volumes;
 use wharf_model::NodeState;
 use wharf_proto::{
-    display::{format_bytes, strip_digest},
+    display::strip_digest,
     kinds::{IMAGE_PAGE, VOLUME_PAGE},
     v1::{
         DeletedVolume, DescribeNode, Kind, ListNodeImages, NodeDetails, NodeImage, NodeImagesRequest,
@@ -28,7 +28,7 @@ use crate::{
     html::{
         Tone, count,
         objects::{link_node, link_services},
-        render_age, render_state,
+        render_age, render_size, render_state, render_time,
         table::{
             Column::{Actions, Extra, Main},
             Row, Table, cells,
@@ -78,8 +78,11 @@ pub(super) async fn load_volumes(visitor: &Visitor, filter: &str) -> Result<View
             .iter()
             .map(|home| details_by_node.get(&home.node_id)?.volumes.get(&volume.name))
             .sum();
-        let size =
-            if volume.homes.is_empty() { String::new() } else { size.map(format_bytes).unwrap_or_default() };
+        let size = if volume.homes.is_empty() {
+            Markup::default()
+        } else {
+            size.map(render_size).unwrap_or_default()
+        };
         (
             volume.name.clone(),
             cells![
@@ -101,13 +104,14 @@ pub(super) async fn load_volumes(visitor: &Visitor, filter: &str) -> Result<View
 }
 
 fn render_deleted(volumes: &[DeletedVolume]) -> Markup {
-    let columns = &[Main("Volume"), Main("Node"), Main("Deleted"), Actions];
+    let columns = &[Main("Volume"), Main("ID"), Main("Node"), Main("Deleted"), Actions];
     let table = Table { name: "deleted-volumes", columns, empty: "", command: "wharf volume ls --deleted" };
     let rows = table.render(volumes, |volume| {
         let cells = cells![
             volume.name,
+            html! { code { (volume.id) } },
             html! { @for node in &volume.nodes { (link_node(node)) " " } },
-            render_age(volume.deleted),
+            render_time(volume.deleted, "full"),
             render_undelete(volume),
         ];
         (format!("deleted-{}", volume.id), cells)
@@ -212,7 +216,7 @@ fn render_image_row(name: &str, image: &NodeImage, nodes: &BTreeSet<String>) -> 
     };
     let state =
         if image.in_use { render_state(Tone::Good, "in use") } else { render_state(Tone::Quiet, "unused") };
-    (format!("{name} {}", image.digest), cells![title, digest, format_bytes(image.size), nodes, state])
+    (format!("{name} {}", image.digest), cells![title, digest, render_size(image.size), nodes, state])
 }
 
 /// Adds each image without a name to a row that has a name for the same digest, if there is one.

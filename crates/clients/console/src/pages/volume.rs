@@ -344,7 +344,8 @@ pub(crate) fn render_copies(
         } else if has_policy {
             "There is no backup yet."
         } else {
-            "This volume has no backups. It gets them with x-wharf-backup in its Compose file."
+            "This volume has no backups. It gets them once it is written, if an admin has set up the cluster's \
+             repository with nightly backups, or with x-wharf-backup in its Compose file."
         },
         command: "wharf volume backups NAME",
     };
@@ -367,16 +368,19 @@ pub(crate) fn render_copies(
             format!(" This includes the volumes within it that were copied with it: {}.", names.join(", "))
         }
     };
-    let render_restore = |kind: &str, id: &str| {
+    let render_restore = |kind: &str, copy: &SavedCopy| {
+        let id = copy.id.as_str();
+        let created = jiff::Timestamp::from_millisecond(i64::try_from(copy.created).unwrap_or_default());
+        let time = created.unwrap_or_default().strftime("%F %R UTC").to_string();
         let question = format!(
-            "Replace the data of {name} by {kind} {id}{restart_note}? The present data becomes a snapshot.{inner_note}"
+            "Replace the data of {name} by {kind} {id} of {time}{restart_note}? The present data becomes a snapshot.{inner_note}"
         );
         let fields: [(&str, &str); 3] = [("name", name), ("job", &format!("restore-{kind}")), ("id", id)];
         buttons::render_button("volume-job", &fields, "Restore", &question)
     };
     let render_backup = |copy: &&SavedCopy| {
         let started = if copy.by_hand { "a user" } else { "its schedule" };
-        let restore = html! { @if may_change { (render_restore("backup", &copy.id)) } };
+        let restore = html! { @if may_change { (render_restore("backup", copy)) } };
         (
             copy.id.clone(),
             cells![html! { code { (copy.id) } }, render_time(copy.created, "full"), started, restore],
@@ -387,7 +391,7 @@ pub(crate) fn render_copies(
         let fields: [(&str, &str); 3] = [("name", name), ("job", "remove-snapshot"), ("id", &copy.id)];
         let actions = html! {
             @if may_change {
-                (render_restore("snapshot", &copy.id))
+                (render_restore("snapshot", copy))
                 (buttons::render_button("volume-job", &fields, "Delete", &question))
             }
         };

@@ -115,7 +115,8 @@ impl Remote {
         let (user, server) = authority.rsplit_once('@').unwrap_or(("", authority));
         if scheme != Scheme::Ssh && authority.contains('@') {
             return Err(InvalidValue(
-                "the address must not contain a user or a password; use --user and --token-file".to_owned(),
+                "the address must not contain a user or a password; give them separately, as user and token"
+                    .to_owned(),
             ));
         }
         let (host, port) = parse_server(server, scheme.default_port()).ok_or_else(invalid)?;
