@@ -52,6 +52,9 @@ const TARGETS_MAP: &str = "targets";
 /// Packet mark for connections of a container to itself through a service: "wh" in ASCII. It shares no bits
 /// with [`REPLY_MARK`](super::netlink::REPLY_MARK).
 const HAIRPIN_MARK: u32 = 0x7768;
+/// Packet mark for the connections of other nodes' proxies to tasks with this node's network: "wr" in ASCII.
+/// The agent's chain in iptables accepts these packets.
+pub(super) const HOST_ROUTE_MARK: u32 = 0x7772;
 
 /// Properties of the node that the table depends on.
 #[derive(Debug, Clone)]

@@ -33,7 +33,7 @@ services:
 }
 
 /// Sends the cookie from the visitor's host, and returns the whole response.
-fn visit(cluster: &Cluster, agent: usize, name: &str, port: u16) -> io::Result<String> {
+pub(crate) fn visit(cluster: &Cluster, agent: usize, name: &str, port: u16) -> io::Result<String> {
     let address = format!("{}:{port}", cluster.agent_host(agent).address);
     let request = format!("GET / HTTP/1.1\r\nHost: {name}\r\nCookie: {COOKIE}\r\nConnection: close\r\n\r\n");
     let exchange = async move {

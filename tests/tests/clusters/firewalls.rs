@@ -1,6 +1,6 @@
 //! Tests that the real ufw and firewalld hold for published ports, and that databases are private by default.
 
-use crate::encrypted_traffic::{apply_host_route, wait_for_host_route};
+use crate::encrypted_traffic::{apply_host_route, visit, wait_for_host_route};
 use crate::limited_ports::{expect_only, list_open_ports, start_echo};
 use std::{fs, path::Path, process::Command};
 use wharf_tests::{Cluster, Host, Options, Process, import_hello, wait_for, wait_until};
@@ -274,6 +274,26 @@ fn a_route_to_the_network_of_a_node_passes_ufw() {
     let firewalls = Firewalls::prepare(&cluster);
     firewalls.run("ufw allow 7482/udp; ufw --force enable");
     check_host_route(&cluster);
+
+    // Another program leads the proxy's connections to a port of the machine that no route names.
+    firewalls.run(
+        "nft 'table ip other {
+           chain translate { type nat hook prerouting priority -110; tcp dport 8123 dnat to 10.88.0.31:8124; }
+           chain before { type filter hook input priority -10; tcp dport 8124 tcp flags syn counter; }
+           chain after { type filter hook input priority 10; tcp dport 8124 counter; }
+         }'",
+    );
+    let count_none = |chain: &str| {
+        let listed = firewalls.create_command(&format!("nft list chain ip other {chain}")).output();
+        String::from_utf8_lossy(&listed.expect("nsenter can be run").stdout).contains("packets 0 ")
+    };
+    // The proxy may keep its earlier connections, which the translation does not concern.
+    cluster.run_line("restart home/web");
+    wait_for("a translated connection arrives", 60, || {
+        let _ = visit(&cluster, 1, "home.test", 80);
+        (!count_none("before")).then_some(())
+    });
+    assert!(count_none("after"), "it has passed ufw");
 }
 
 #[test]

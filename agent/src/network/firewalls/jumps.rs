@@ -17,7 +17,7 @@ use std::collections::HashMap;
 use std::net::SocketAddrV4;
 use std::ops::RangeInclusive;
 
-use crate::network::rules::VXLAN_PORT;
+use crate::network::rules::{HOST_ROUTE_MARK, VXLAN_PORT};
 use crate::network::wireguard::WIREGUARD_DEVICE;
 
 /// Chain that shows that Docker runs. Docker may set the policy of `FORWARD` to `DROP` at any of its starts.
@@ -68,7 +68,7 @@ impl OwnChain {
 
     /// Returns the chain that accepts what the node itself gets through the agent's interfaces. For IPv4,
     /// these are queries to `dns_server`, the checks of paths, and the connections of proxies that the
-    /// agent's table has translated. For IPv6, which has no `dns_server`, they are decrypted tunnel
+    /// agent's table has marked. For IPv6, which has no `dns_server`, they are decrypted tunnel
     /// packets.
     pub(super) fn for_input(bridge: &str, dns_server: Option<SocketAddrV4>) -> Self {
         let accept =
@@ -78,7 +78,7 @@ impl OwnChain {
                 format!("-d {}/32 -i {CONTAINER_LINKS} {}", server.ip(), accept("udp", server.port())),
                 format!("-d {}/32 -i {CONTAINER_LINKS} {}", server.ip(), accept("tcp", server.port())),
                 format!("-i {TUNNELS} -p icmp -m icmp --icmp-type 8 -j ACCEPT"),
-                format!("-i {TUNNELS} -p tcp -m conntrack --ctstate DNAT -j ACCEPT"),
+                format!("-i {TUNNELS} -p tcp -m mark --mark {HOST_ROUTE_MARK:#x} -j ACCEPT"),
             ],
             None => vec![format!("-i {WIREGUARD_DEVICE} {}", accept("udp", VXLAN_PORT))],
         };

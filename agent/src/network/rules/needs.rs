@@ -302,6 +302,8 @@ impl Needs<'_> {
         for port in &routes.ports {
             let value = Value::Data(vec![Field::Address(routes.address.into())]);
             self.add_element("host_routes", /* ipv6 */ false, &[Field::Port(*port)], value);
+            let target = [Field::Address(routes.address.into()), Field::Port(*port)];
+            self.add_element("host_targets", /* ipv6 */ false, &target, Value::Member);
         }
     }
 

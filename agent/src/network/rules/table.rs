@@ -11,7 +11,7 @@
 
 use wharf_replicated::access::{MetadataService, list_metadata_services};
 
-use super::{BridgeConfig, GUARD_CHAIN, HAIRPIN_MARK, REACHED_SET, TARGETS_MAP, VXLAN_PORT};
+use super::{BridgeConfig, GUARD_CHAIN, HAIRPIN_MARK, HOST_ROUTE_MARK, REACHED_SET, TARGETS_MAP, VXLAN_PORT};
 use crate::network::address::{DOCKER_DNS_ADDRESS, IPV6_NETWORK, ipv6_of};
 use crate::network::netlink::REPLY_MARK;
 use crate::network::network_config::ORIGIN_MASK;
@@ -78,6 +78,7 @@ pub(super) fn render_table(bridge: &BridgeConfig) -> String {
 /// * `proxy_sources`: addresses from which the proxies of other nodes connect
 /// * `host_routes`, `proxy_nodes`: the node's address, by each port at which a task with the node's network
 ///   gets requests, and the addresses of the nodes that may send these through the ingress network
+/// * `host_targets`: the destinations that `host_routes` gives to connections
 /// * `fixed_sources`: fixed address of a service, by the address of each of its tasks on any node
 /// * `node_addresses`: the node's own address in each network, by the network's subnet
 /// * `limited_ports`, `allowed_sources`: published ports that are limited to source addresses, and these
@@ -129,6 +130,7 @@ fn render_sets() -> String {
   map route_targets {{ type ipv4_addr : ipv4_addr; }}
   set proxy_sources {{ type ipv4_addr; }}
   map host_routes {{ type inet_service : ipv4_addr; }}
+  set host_targets {{ type ipv4_addr . inet_service; }}
   set proxy_nodes {{ type ipv4_addr; }}
   map fixed_sources {{ type ipv4_addr : ipv4_addr; }}
   map fixed_sources6 {{ type ipv6_addr : ipv6_addr; }}
@@ -308,6 +310,11 @@ fn render_rejection_chains(bridge: &BridgeConfig) -> String {
     ct state != new accept
     oifname \"{name}\" goto reject_connection
     iifgroup {group} fib daddr . iif oif != 0 meta mark set {HAIRPIN_MARK:#x}
+  }}
+  # Tells iptables which packets belong to routes. The translations of other programs get no mark.
+  chain mark_input {{
+    type filter hook input priority mangle; policy accept;
+    iifgroup {tunnels} ct status dnat ip saddr @proxy_nodes ip daddr . tcp dport @host_targets meta mark set {HOST_ROUTE_MARK:#x}
   }}
   chain reject_output {{
     type filter hook output priority filter; policy accept;
