@@ -11,6 +11,7 @@ pub mod server;
 mod swarm;
 mod untrusted;
 
+use crate::firewalls::Firewalls;
 use server::{SHOP, Server};
 use std::{fs, path::Path};
 use wharf_tests::{Engine, Options, ledger::Writer, wait_for, wait_until};
@@ -39,6 +40,18 @@ fn a_project_moves_with_its_volume_and_back() {
     let kept = entries.map(|entry| entry.path()).filter(|path| path.join("log").exists());
     assert_eq!(kept.count(), 2, "Docker's former data stays beside the present one");
     assert!(printed.contains("keeps its files"), "{printed}");
+}
+
+#[test]
+fn an_adoption_closes_no_port_that_passed_ufw_under_docker() {
+    let server = Server::start(Engine::Debian13);
+    let firewalls = Firewalls::prepare(&server.cluster);
+    firewalls.run("ufw --force enable");
+    let writer = server.start_shop(SHOP);
+    server.expect("adopt --yes", 0, &["shop: adopted"]);
+    let describe = || format!("{:?}", server.cluster.list_problems());
+    wait_until("the port is a problem", 60, describe, |text| text.contains("until you decide: 8000/tcp"));
+    server.expect_shop_on_wharf(&writer);
 }
 
 #[test]

@@ -6,12 +6,12 @@ use std::{fs, path::Path, process::Command};
 use wharf_tests::{Cluster, Host, Options, Process, import_hello, wait_for, wait_until};
 
 /// Mount namespace in the network of a1, in which the firewalls have their own settings.
-struct Firewalls {
+pub(crate) struct Firewalls {
     bus: Process,
 }
 
 impl Firewalls {
-    fn prepare(cluster: &Cluster) -> Self {
+    pub(crate) fn prepare(cluster: &Cluster) -> Self {
         let root = Path::new(env!("CARGO_MANIFEST_DIR"));
         let settings = cluster.path("firewall-settings");
         fs::create_dir(&settings).expect("the directory can be created");
@@ -30,7 +30,7 @@ impl Firewalls {
     }
 
     #[track_caller]
-    fn run(&self, line: &str) {
+    pub(crate) fn run(&self, line: &str) {
         let output = self.create_command(line).output().expect("nsenter can be run");
         assert!(output.status.success(), "{line}: {output:?}");
     }
