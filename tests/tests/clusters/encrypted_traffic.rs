@@ -172,6 +172,44 @@ fn a_route_to_the_network_of_a_node_is_encrypted_after_an_upgrade() {
 }
 
 #[test]
+fn a_route_that_can_use_no_tunnel_is_refused_or_a_problem() {
+    let controller_args = vec!["--max-level=9".to_owned()];
+    let options = Options { controllers: 1, agents: 2, controller_args, ..Options::default() };
+    let mut cluster = Cluster::start_with(options);
+    cluster.run_line("node label a1 wharf.site=here");
+    cluster.run_line("node label a2 wharf.site=there");
+    let stack = format!(
+        "name: home
+services:
+  web:
+    {{image: {}, command: [/bin/hello, '8123'], init: true, network_mode: host,
+     x-wharf-route: 'http://home.test:8123',
+     deploy: {{placement: {{constraints: [node.hostname == a2]}}, update_config: {{monitor: 1s}}}}}}
+",
+        import_hello(&cluster, "1")
+    );
+    let file = cluster.write_file("home.yaml", &stack);
+    let apply = format!("apply --yes -f {file}");
+    cluster.expect_refusal(&apply, "from a1 to a2 in plain text");
+    cluster.run_line(&format!("{apply} --accept-loss"));
+    assert!(is_readable(&cluster, 0, "home.test", 80));
+    cluster.run_line(&apply);
+    let has_problem = |text: &String| text.contains("route-unencrypted:home/web");
+    wait_until("the route is a problem", 60, || cluster.read_status(""), has_problem);
+
+    cluster.set_controller_args(&[]);
+    cluster.stop_controller(0);
+    cluster.start_controller(0);
+    wait_until(
+        "the cookie is encrypted",
+        90,
+        || is_readable(&cluster, 0, "home.test", 80),
+        |is_seen| !is_seen,
+    );
+    wait_until("the problem ends", 60, || cluster.read_status(""), |text| !has_problem(text));
+}
+
+#[test]
 fn after_an_upgrade_each_pair_switches_when_its_tunnel_works_and_never_returns() {
     let controller_args = vec!["--max-level=9".to_owned()];
     let mut cluster = Cluster::start_with(Options { controllers: 1, controller_args, ..Options::default() });

@@ -310,6 +310,7 @@ fn check_all_kinds_are_seen(observer: &Observer) {
         Kind::NodeRemoved,
         Kind::NodeCopied,
         Kind::TrafficUnencrypted,
+        Kind::RouteUnencrypted,
         Kind::RegistryUnreachable,
         Kind::RegistryUnreplicated,
         Kind::RegistryDiverged,

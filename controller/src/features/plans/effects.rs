@@ -8,7 +8,7 @@ use tonic::Status;
 
 use super::{
     ImageReader,
-    harms::{add_harms, find_harms},
+    harms::{add_harms, describe_plain_route, find_harms},
     image_reader::read_all,
     major_versions::list_major_upgrades,
     unmentioned::{hides, is_loss, is_worth_naming},
@@ -19,11 +19,12 @@ use crate::{
 };
 use wharf_leader::{
     data_effects::{
-        DataEffect, DeclaredVolumes, EffectKind, add_node_effects, apply_command, is_serving,
+        DataEffect, DeclaredVolumes, EffectKind, accepts_loss, add_node_effects, apply_command, is_serving,
         list_container_effects, list_data_effects, list_images_to_read, may_leave_own_path,
     },
     preview::{preview, weigh_effect},
     releases::{DataRisk, find_undo_risk, shares_all_data_with_canary},
+    routing::{find_plain_path, has_host_route},
 };
 use wharf_model::{DataId, RUN_STACK, StackSpec, find_volume_owner, ids::TaskId, keywords::Keyword};
 use wharf_proto::{
@@ -116,6 +117,12 @@ pub async fn check_losses(
         Impact::Container { name, spec, node } => {
             let effects = list_container_effects(state, name, spec, node);
             let consent = format!("give the container the label {ACCEPT_LOSS_LABEL}=true");
+            if has_host_route(state, name, spec)
+                && !accepts_loss(spec)
+                && let Some(path) = find_plain_path(state, node)
+            {
+                return Err(refuse_loss(&format!("{name}: {}", describe_plain_route(&path)), &consent));
+            }
             check_effects(state, requester.rights, RUN_STACK, effects, &consent)
         }
         Impact::Starts(_) | Impact::None => Ok(()),

@@ -12,7 +12,7 @@ use crate::access::views::{convert_service, convert_task};
 use wharf_diagnosis::{
     UnplacedReason, explain_rollback, explain_unplaced, find_image_problem, offer_way_back, suspect_update,
 };
-use wharf_leader::image_updates::assess;
+use wharf_leader::{image_updates::assess, routing::has_host_route};
 use wharf_model::{
     Availability, Node, NodeState, Service, Slot, StopReason, Task, TaskState,
     ids::{NodeId, Timestamp},
@@ -33,6 +33,8 @@ const IMAGE_INTERVAL: Duration = Duration::from_secs(5 * 60);
 pub(super) const AGE_INTERVAL: Duration = Duration::from_secs(60);
 /// Time between two examinations of a service whose clients wait for its new version.
 const ADMISSION_INTERVAL: Duration = Duration::from_secs(15);
+/// Time between two examinations of a route to a node's network, which depends on all nodes with a proxy.
+const HOST_ROUTE_INTERVAL: Duration = Duration::from_secs(15);
 /// Signal of `wharf kill`.
 const SIGKILL: u8 = 9;
 /// Kinds of problems that an unavailable node can cause. A program that keeps failing would fail on any node.
@@ -142,11 +144,14 @@ pub(super) fn examine_service(
         find_next_deadline(&view, &tasks, now),
         state.awaits_admission(service).then(|| now.plus(ADMISSION_INTERVAL)),
         image_update.is_some().then(|| now.plus(IMAGE_INTERVAL)),
+        has_host_route(state, &service.name.service, &service.spec).then(|| now.plus(HOST_ROUTE_INTERVAL)),
     ];
     let of_image =
         image_update.and_then(|image_update| find_image_problem(state, service, &image_update, now));
     let of_files = wharf_problems::find_replaced_file_problem(state, service);
-    let of_ports = wharf_problems::find_open_database_problem(state, service);
+    let of_ports = wharf_problems::find_open_database_problem(state, service)
+        .into_iter()
+        .chain(wharf_diagnosis::find_plain_route(state, service));
     Examination {
         problems: problem.into_iter().chain(of_image).chain(of_files).chain(of_ports).collect(),
         deadline: deadlines.into_iter().flatten().min(),

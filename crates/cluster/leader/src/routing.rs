@@ -14,7 +14,8 @@
 //!   proxies
 //! * `versions`: the ports of the tasks that an update has not replaced yet; `drain`: their time to finish
 //! * `updates`: what a plan says about updates that would fail requests; `closures`: the working routes that
-//!   a change would close; `host_routes`: the tunnels to tasks with the network of their node
+//!   a change would close; `host_routes`: the tunnels to tasks with the network of their node;
+//!   `plain_routes`: the routes that get no such tunnel
 //! * `console`: the route of the console's host name; [`addresses`]: the DNS records of host names
 //! * [`certificates`]: the certificates that routes need; `notes`: what a plan says about routes
 
@@ -31,6 +32,7 @@ mod helpers;
 mod host_routes;
 mod middlewares;
 mod notes;
+mod plain_routes;
 mod ports;
 mod reach;
 mod shadows;
@@ -41,6 +43,7 @@ pub use closures::{ClosedRoute, list_closed_routes};
 pub use drain::{find_drain_time, find_network_owner, must_hold_requests};
 pub use host_routes::HostRoutes;
 pub(crate) use notes::create_notes;
+pub use plain_routes::{PlainPath, find_plain_path, has_host_route, list_task_nodes};
 pub use ports::{PortOwner, runs_proxy};
 pub(crate) use ports::{is_traefik, publishes_port};
 pub use reach::needs_ingress;

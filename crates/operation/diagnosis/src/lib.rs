@@ -25,7 +25,7 @@ mod volume_copies;
 pub use delivery::{find_image_problem, find_repeated_deployment, find_source_problems, find_target_problem};
 pub use dns_records::{find_excess_names, find_record_problem};
 pub use notices::list_notices;
-pub use plain_traffic::find_plain_traffic;
+pub use plain_traffic::{find_plain_route, find_plain_traffic};
 pub use points::{explain_point, find_long_migration, find_return_problem, is_excused_by_point};
 pub use standbys::{announce_failovers, find_standby_problems};
 pub use unplaced::{UnplacedReason, explain_unplaced};

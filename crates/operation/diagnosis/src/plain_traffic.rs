@@ -1,8 +1,10 @@
-//! The problem of traffic between nodes that is not encrypted, because their tunnel has never worked.
+//! Problems of traffic between nodes that is not encrypted: their tunnel has never worked, or a route cannot
+//! use it.
 
-use wharf_model::{NetworkDriver, Node, NodeState, ids::NodeId};
-use wharf_problems::{Kind, Severity, advise, create_problem};
-use wharf_proto::v1::Problem;
+use wharf_leader::routing::{find_plain_path, has_host_route, list_task_nodes};
+use wharf_model::{NetworkDriver, Node, NodeState, Service, ids::NodeId};
+use wharf_problems::{Kind, Severity, advise, create_problem, offer_apply};
+use wharf_proto::v1::{Problem, Remedy};
 use wharf_replicated::{
     peer_paths::{Protection, choose_protection},
     state::State,
@@ -44,11 +46,33 @@ pub fn find_plain_traffic(state: &State, node: NodeId) -> Option<Problem> {
     );
     let remedies = vec![
         advise("To check the machines and their firewalls:", &["doctor", "--all"]),
-        advise(
-            "If nobody else can read their network, append all private ranges to this command:",
-            &["network", "pool", "--private"],
-        ),
+        advise_private_network(),
     ];
     let title = format!("Traffic of node {} is not encrypted", node.name);
     Some(create_problem(Kind::TrafficUnencrypted, &node.name, Severity::Warning, title, &reason, remedies))
+}
+
+/// Returns the problem of a service whose requests pass from the proxy of another node in plain text.
+#[must_use]
+pub fn find_plain_route(state: &State, service: &Service) -> Option<Problem> {
+    if !has_host_route(state, &service.name.service, &service.spec) {
+        return None;
+    }
+    let path = find_plain_path(state, list_task_nodes(state, service))?;
+    let name = service.name.to_string();
+    let title = format!("The route of {name} is not encrypted between nodes");
+    let reason = format!(
+        "With network_mode: host, its requests pass {path}. To encrypt them, {}",
+        path.describe_remedy()
+    );
+    let remedies = vec![offer_apply("If you have changed its placement, run:"), advise_private_network()];
+    let problem = create_problem(Kind::RouteUnencrypted, &name, Severity::Warning, title, &reason, remedies);
+    Some(Problem { stack: service.name.stack.to_string(), service: name, ..problem })
+}
+
+fn advise_private_network() -> Remedy {
+    advise(
+        "If nobody else can read their network, append all private ranges to this command:",
+        &["network", "pool", "--private"],
+    )
 }

@@ -83,6 +83,7 @@ define_kinds! {
     UpdateRolledBack: "update-rolled-back", Service;
     SecretOutdated: "secret-outdated", Service;
     DatabaseOpen: "database-open", Service;
+    RouteUnencrypted: "route-unencrypted", Service;
     JobFailed: "job-failed", Service;
     JobOverdue: "job-overdue", Service;
     ContainerFailing: "container-failing", Service;

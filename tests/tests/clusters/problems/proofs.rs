@@ -64,7 +64,9 @@ pub(super) fn find_proof(kind: Kind) -> Proof {
         Kind::ClusterTimeWrong => EndsIn("controller/tests/cluster/clocks.rs"),
         Kind::RouteDown => EndsIn("tests/sim/tests/scripts/cases/remedy_taken_route_port.script"),
         Kind::NodeRemoved | Kind::NodeCopied => EndsIn("tests/tests/clusters/removed_nodes.rs"),
-        Kind::TrafficUnencrypted => EndsIn("tests/tests/clusters/encrypted_traffic.rs"),
+        Kind::TrafficUnencrypted | Kind::RouteUnencrypted => {
+            EndsIn("tests/tests/clusters/encrypted_traffic.rs")
+        }
         Kind::SecretOutdated => EndsIn("tests/tests/clusters/stores.rs"),
         Kind::DatabaseOpen => EndsIn("crates/operation/problems/tests/troubles/open_databases.rs"),
         Kind::OutOfMemory => EndsIn("tests/tests/clusters/node_faults.rs"),

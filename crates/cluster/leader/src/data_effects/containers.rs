@@ -52,7 +52,9 @@ pub fn list_container_effects(
     mounts.iter().filter(|mount| mount.is_writable).filter_map(find_effect).collect()
 }
 
-fn accepts_loss(spec: &ServiceSpec) -> bool {
+/// Returns whether a container has the label by which it accepts its effects.
+#[must_use]
+pub fn accepts_loss(spec: &ServiceSpec) -> bool {
     let labels = [&spec.labels, &spec.template.container.labels];
     labels.iter().any(|labels| labels.get(ACCEPT_LOSS_LABEL).is_some_and(|value| value == "true"))
 }

@@ -436,3 +436,31 @@ fn a_task_in_the_network_of_its_node_keeps_the_port_of_its_route() {
     world.run_until_idle();
     assert_eq!(list_ports(&world), [8081]);
 }
+
+#[test]
+fn a_route_to_the_network_of_a_node_is_plain_only_without_a_tunnel() {
+    use wharf_leader::routing::find_plain_path;
+    use wharf_model::NodeDescription;
+    let explain = |index: usize, change: fn(&mut NodeDescription)| {
+        let mut world = World::at_newest_level(2);
+        for position in 0..2 {
+            let node = world.node(position);
+            let known = (*world.state.node(node).unwrap().description).clone();
+            let address = format!("10.0.0.{}", position + 1);
+            let mut description = NodeDescription { address, takes_host_routes: true, ..known };
+            if position == index {
+                change(&mut description);
+            }
+            world.request(Command::DescribeNode { node, description }).unwrap();
+        }
+        find_plain_path(&world.state, [world.node(1)]).map(|path| path.describe_remedy())
+    };
+    assert_eq!(explain(0, |_| {}), None);
+    for index in 0..2 {
+        assert_eq!(explain(index, |node| node.takes_host_routes = false), Some("finish the upgrade"));
+    }
+    let make_rootless: fn(&mut NodeDescription) =
+        |node| drop(node.labels.insert("rootless".to_owned(), "true".to_owned()));
+    assert_eq!(explain(1, make_rootless), Some("place the service on another node"));
+    assert_eq!(explain(0, make_rootless), None, "such a node has no proxy");
+}
