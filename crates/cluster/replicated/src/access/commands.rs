@@ -7,6 +7,7 @@
 use super::{
     Action, ImageRead, Refusal, Rights, Subject, check_image_read, check_late_permits, check_registry_call,
     find_service_owner, find_socket_rights,
+    image_reads::check_build_claim,
     missing_permits::add_missing_permits,
     objects::{check_network, check_references, check_volume},
     permits::check_privileges,
@@ -180,6 +181,7 @@ impl<'a> User<'a> {
             check_registry_call(state, rights, image_registry(image))?;
             check_image_read(state, rights, ImageRead::Pull(image))?;
         }
+        check_build_claim(state, rights, stack, spec)?;
         if let Some(gained) = find_socket_rights(state, container).filter(|gained| !rights.includes(gained)) {
             return Err(Refusal::new(format!(
                 "{} would have {gained} through Docker's socket, and you have {rights}",

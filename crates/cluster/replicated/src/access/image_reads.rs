@@ -11,7 +11,7 @@ use super::{
 };
 use crate::state::State;
 use std::collections::{BTreeMap, BTreeSet};
-use wharf_model::{DOCKER_HUB, RUN_STACK, Service};
+use wharf_model::{DOCKER_HUB, RUN_STACK, Service, ServiceSpec};
 use wharf_units::CommandLine;
 
 /// Use of the content of an image.
@@ -153,12 +153,55 @@ fn list_own_repositories<'a>(state: &'a State, rights: &'a Rights) -> impl Itera
 /// Returns the repositories that other services keep from the user, although their names belong to no stack.
 fn list_closed_repositories<'a>(state: &'a State, rights: &Rights) -> BTreeSet<&'a str> {
     let deploys = rights.check_anywhere(Action::Deploy).is_ok();
-    let keeping = state
-        .services()
-        .filter(|service| (!deploys || service.spec.rollback_hints.is_built) && !may_enter(rights, service));
-    let repositories = keeping
-        .flat_map(|service| list_repositories(state, service).chain(find_named_repository(state, service)));
-    repositories.filter(|name| name.split_once('/').is_none_or(|(first, _)| !is_reserved(first))).collect()
+    let mut closed = BTreeSet::new();
+    for service in state.services().filter(|service| !may_enter(rights, service)) {
+        if deploys {
+            closed.extend(find_built_repository(state, &service.spec));
+        } else {
+            closed.extend(list_repositories(state, service).chain(find_named_repository(state, service)));
+        }
+    }
+    closed.retain(|name| name.split_once('/').is_none_or(|(first, _)| !is_reserved(first)));
+    closed
+}
+
+/// Returns the cluster's repository to which the build of a service pushes. The images of its steps and of
+/// its earlier versions may be shared ones.
+fn find_built_repository<'a>(state: &State, spec: &'a ServiceSpec) -> Option<&'a str> {
+    let (host, repository) = split_name(&spec.template.container.image);
+    (spec.rollback_hints.is_built && is_own_registry(state, host)).then_some(repository)
+}
+
+/// Checks that a user who declares an image as the build of `stack` could have pushed it. The declaration
+/// closes an image without an owner to all other stacks.
+///
+/// # Errors
+/// With the permit that is missing.
+pub(super) fn check_build_claim(
+    state: &State,
+    rights: &Rights,
+    stack: &str,
+    spec: &ServiceSpec,
+) -> Result<(), Refusal> {
+    let Some(repository) = find_built_repository(state, spec) else { return Ok(()) };
+    let has_owner = match repository.split_once('/') {
+        Some((first, _)) => {
+            is_reserved(first) || rights.allows(Action::Deploy, first) || is_in_use(state, first)
+        }
+        None => find_flat_owner(state, rights, repository).is_some(),
+    };
+    let privilege = Privilege::new("push", repository);
+    if has_owner
+        || is_permitted_for(state, rights, Action::Deploy, &privilege)
+        || state.services_of(stack).any(|own| find_built_repository(state, &own.spec) == Some(repository))
+    {
+        return Ok(());
+    }
+    let command = CommandLine::wharf(["permit", "add", stack, &privilege.to_string()]);
+    Err(Refusal::new(format!(
+        "you may not build the image {repository:.200?}, whose name belongs to no stack; remove the key build, \
+         or an admin can allow it: {command}"
+    )))
 }
 
 fn may_enter(rights: &Rights, service: &Service) -> bool {

@@ -188,6 +188,30 @@ fn the_image_of_a_service_is_closed_whatever_its_name() {
 }
 
 #[test]
+fn a_user_closes_no_shared_image_by_calling_it_a_build() {
+    let mut world = create_world_with_registry();
+    let create_built = |image: &str| {
+        let mut stack = create_web(image);
+        stack.services.get_mut("web").unwrap().rollback_hints.is_built = true;
+        stack
+    };
+    let is_open = |world: &World| {
+        check_image_read(&world.state, &parse_rights("deploy:blog"), ImageRead::Repository("python")).is_ok()
+    };
+    let refusal = refuse(&world, &apply(create_built("r.test/python:3")));
+    assert!(refusal.contains("wharf permit add shop push:python"), "{refusal}");
+
+    // The earlier image of a service is not its build.
+    deploy(&mut world, USER, create_web("r.test/python:3"));
+    deploy(&mut world, USER, create_built("r.test/shop/web:1"));
+    assert!(is_open(&world));
+
+    permit(&mut world, "shop", &["push:python"]);
+    deploy(&mut world, USER, create_built("r.test/python:3"));
+    assert!(!is_open(&world));
+}
+
+#[test]
 fn the_node_of_a_build_learns_which_images_its_user_may_read() {
     let mut world = create_world_with_registry();
     deploy(&mut world, "admin", create_stack("bank", create_service(|_| {})));
