@@ -9,11 +9,13 @@
 //! * `delegation`: a client with which the leader acts for a user
 //! * `command_owners`: the users whose commands run in containers
 //! * `outgoing`: the servers that a user may have a controller call
+//! * `database_starts`: lets the servers of databases start one after the other
 //! * `holders`: revocation and use of certificates; `renew`: renewal of this controller's certificates
 
 pub(crate) mod audit;
 mod call;
 pub(crate) mod command_owners;
+pub(crate) mod database_starts;
 pub(crate) mod delegation;
 pub mod gate;
 pub(crate) mod holders;

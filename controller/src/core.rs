@@ -95,6 +95,8 @@ pub struct CoreFields {
     pub(crate) traces: Option<Arc<wharf_traces::Exporter>>,
     /// Held from the check of a client's command until it is applied, if the check depends on the state.
     pub(crate) checked_writes: Arc<tokio::sync::Mutex<()>>,
+    /// Held while the server of a database starts. Has the log index at the end of the last start.
+    pub(crate) database_starts: Arc<tokio::sync::Mutex<u64>>,
     pub(crate) data_dir: DataDir,
     /// Creates the gRPC services that parts of this controller call in the name of a client.
     pub(crate) own_services: fn(&Arc<Core>) -> Routes,

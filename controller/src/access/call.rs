@@ -15,6 +15,7 @@ use tonic::{Request, Status};
 use crate::{
     access::{
         Requester, audit,
+        database_starts::Turn,
         delegation::Delegation,
         gate::{Actor, Caller},
         traces::TracedRequest,
@@ -25,6 +26,7 @@ use crate::{
         propose::{Committed, WriteError},
     },
 };
+use wharf_leader::data_effects::may_start_database;
 use wharf_model::{AuditEntry, Delegate, NetworkSpec, Principal, ServiceName, ServiceSpec, ids::RequestId};
 use wharf_replicated::{
     access::{Refusal, Rights, SocketUpdate},
@@ -53,6 +55,8 @@ pub(crate) struct Call {
     pub(crate) trace: Option<SpanContext>,
     /// Certificate and connection of the client; `None` for the users of a node's own Docker socket.
     pub(crate) caller: Option<Caller>,
+    /// Log index of the state when the call began.
+    pub(crate) first_index: u64,
 }
 
 impl Deref for Call {
@@ -71,7 +75,8 @@ impl Call {
             .get(wharf_traces::HEADER)
             .and_then(|value| SpanContext::parse(value.to_str().ok()?));
         let caller = request.extensions().get::<Caller>().cloned();
-        Ok(Call { core: core.clone(), actor: Actor::from_extensions(request)?.clone(), trace, caller })
+        let actor = Actor::from_extensions(request)?.clone();
+        Ok(Call { core: core.clone(), actor, trace, caller, first_index: core.published.view().index })
     }
 
     /// Returns the client in the form in which the cluster stores it, to act in its name later.
@@ -145,6 +150,30 @@ impl Call {
         request: RequestId,
         command: Command,
     ) -> Result<Committed, Status> {
+        if !may_start_database(&self.published.state(), &command) {
+            return self.propose_checked(request, command).await;
+        }
+        let turn = Turn::take(&self.core).await;
+        let state = self.published.state();
+        // A retry would meet its first attempt, and a refused caller must not learn what the stack contains.
+        if state.request_outcome(request).is_none() && self.check(&state, &command).is_ok() {
+            let checked = turn.check_again(self.first_index, &command);
+            checked
+                .map_err(|status| self.record_failure(audit::describe_command(&state, &command), status))?;
+        }
+        drop(state);
+        // A spawned Tokio task keeps the turn, because the proposal continues if the client disconnects.
+        let call = self.clone();
+        let proposal = tokio::spawn(async move {
+            let result = call.propose_checked(request, command).await;
+            drop(turn);
+            result
+        });
+        proposal.await.map_err(|error| Status::internal(format!("the request failed: {error}")))?
+    }
+
+    /// Checks a command against roles, permits and quotas, and proposes it.
+    async fn propose_checked(&self, request: RequestId, command: Command) -> Result<Committed, Status> {
         let state = self.published.state();
         // The lock below protects checks that depend on other writes. An admin's command in a cluster without
         // quotas has none. If its check fails, the path below records the refusal.

@@ -403,6 +403,7 @@ async fn start_replica(
         extensions: Extensions::default(),
         traces: settings.traces.clone(),
         checked_writes: Arc::default(),
+        database_starts: Arc::default(),
     };
     Ok((Arc::new(core.into()), thread))
 }

@@ -1,5 +1,5 @@
-//! Keeps two servers of a database from starting on the same files. The controllers check a start too, but
-//! learn of it only afterwards, so two starts at once both pass there.
+//! Keeps two servers of a database from starting on the same files. The controllers check all starts, but
+//! a node's own Docker socket also starts containers without them.
 
 use std::path::Path;
 use std::sync::Arc;

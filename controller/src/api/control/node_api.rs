@@ -22,6 +22,7 @@ use super::{
 use crate::{
     access::{
         Call, ResponseStream,
+        database_starts::Turn,
         gate::{Actor, Caller},
         write_request::{Lookup, conflict, look_up},
     },
@@ -61,7 +62,12 @@ impl NodeService {
         // The users of a node have no roles. `Rights::ADMIN` passes all checks of roles, so each method below
         // must limit the request with the scope instead.
         let actor = Actor { name: name.into(), account: None, rights: Rights::ADMIN, address };
-        Ok((scope, Call { core: self.core.clone(), actor, trace: None, caller: None }, request.into_inner()))
+        let first_index = self.core.published.view().index;
+        Ok((
+            scope,
+            Call { core: self.core.clone(), actor, trace: None, caller: None, first_index },
+            request.into_inner(),
+        ))
     }
 
     /// Fails if `check` does not allow a write. Returns the earlier response if the write is a retry of one
@@ -196,10 +202,13 @@ impl NodeApi for NodeService {
 
     async fn check_start(&self, request: Request<CheckStartRequest>) -> ApiResult<CheckStartResponse> {
         let (scope, call, request) = self.identify_scope(request)?;
-        let state = self.core.published.state();
-        scope.check_task(&state, &request.task)?;
+        scope.check_task(&self.core.published.state(), &request.task)?;
         let task = request.task.parse().map_err(|_| Status::invalid_argument("task: is no id of a task"))?;
-        check_container_start(&state, call.rights(), task)?;
+        let turn = Turn::take_for_container(&self.core, task).await;
+        check_container_start(&self.core.published.state(), call.rights(), task)?;
+        if let Some(turn) = turn {
+            turn.keep_until_reported();
+        }
         Ok(Response::new(CheckStartResponse {}))
     }
 }

@@ -29,7 +29,10 @@ mod text;
 mod uses;
 mod writers;
 
-pub use containers::{accepts_loss, check_started_databases, is_serving, list_container_effects};
+pub use containers::{
+    accepts_loss, check_started_databases, find_second_server, is_serving, list_container_effects,
+    may_start_database, serves_mounted_database,
+};
 pub(crate) use earlier_images::find_started_spec;
 pub use elsewhere::{add_node_effects, may_leave_own_path};
 

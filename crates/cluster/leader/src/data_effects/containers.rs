@@ -3,19 +3,22 @@
 //! Most containers that mount such data are tools, such as a dump or a shell. And nothing tells an own build
 //! from a ready-made application here. So only the servers of well-known databases count.
 
-use super::{DataEffect, EffectKind, earlier_images::compare_versions};
+use super::{
+    DataEffect, DeclaredVolumes, EffectKind, apply_command, earlier_images::compare_versions,
+    list_data_effects,
+};
 use std::cmp::Ordering;
 use wharf_model::{
-    ContainerSpec, DataId, DataMount, DesiredState, RUN_STACK, Service, ServiceName, ServiceSpec, Slot, Task,
-    find_program, ids::NodeId,
+    ContainerSpec, DataId, DataMount, DesiredState, Mode, RUN_STACK, Service, ServiceName, ServiceSpec, Slot,
+    Task, find_program, ids::NodeId,
 };
 use wharf_replicated::{
     access::Refusal,
-    command::Command,
+    command::{Command, Impact},
     databases::{ACCEPT_LOSS_LABEL, find_major_upgrade, runs_database_server},
     event::Event,
     handlers::derive_events,
-    state::State,
+    state::{Candidate, State, check_placement_rules},
 };
 
 /// Labels that Docker Compose gives to a container and to its successor alike.
@@ -85,6 +88,47 @@ pub fn check_started_databases(state: &State, command: &Command) -> Result<(), R
     Ok(())
 }
 
+/// Returns whether a container runs the server of a known database on data that others can mount too.
+#[must_use]
+pub fn serves_mounted_database(spec: &ServiceSpec) -> bool {
+    let container = &spec.template.container;
+    runs_database_server(container) && container.writes_data()
+}
+
+/// Returns whether a command may start the server of a known database.
+#[must_use]
+pub fn may_start_database(state: &State, command: &Command) -> bool {
+    match command {
+        Command::ApplyStack { spec, .. } => spec.services.values().any(serves_mounted_database),
+        Command::RollBack { rollback } => rollback.spec.services.values().any(serves_mounted_database),
+        Command::ApplyService { spec, .. } | Command::Run { spec, .. } => serves_mounted_database(spec),
+        _ => {
+            let stacks = command.find_impact().list_stacks();
+            stacks
+                .into_iter()
+                .any(|stack| state.services_of(stack).any(|own| serves_mounted_database(&own.spec)))
+        }
+    }
+}
+
+/// Returns data to which a command that changes specs or creates a container would add a second server.
+#[must_use]
+pub fn find_second_server(state: &State, command: &Command) -> Option<DataId> {
+    let effects = match command.find_impact() {
+        Impact::Container { name, spec, node } => list_container_effects(state, name, spec, node),
+        impact @ (Impact::Specs(_) | Impact::Return(_)) => {
+            let after = apply_command(state, command).ok()?;
+            let list = |stack| list_data_effects(state, &after, stack, &DeclaredVolumes::new());
+            impact.list_stacks().into_iter().flat_map(list).collect()
+        }
+        Impact::Starts(_) | Impact::None => return None,
+    };
+    let is_second = |effect: &DataEffect| {
+        !effect.is_shown_by_file && matches!(effect.kind, EffectKind::AnotherWriter { .. })
+    };
+    effects.into_iter().find(is_second).map(|effect| effect.data)
+}
+
 /// Returns a volume of a service on which a single container runs the same database server.
 fn find_taken_data(state: &State, service: &Service) -> Option<DataId> {
     let mounts = state.list_data_mounts(&service.name, &service.spec.template.container, Slot::Replica(1));
@@ -92,18 +136,30 @@ fn find_taken_data(state: &State, service: &Service) -> Option<DataId> {
     written.find(|data| find_twin_container(state, service, data).is_some())
 }
 
-/// Returns a single container that runs the same database server as `service` would, on the volume `data`.
+/// Returns a single container that runs the same database server as `service` would, on `data`.
 pub(super) fn find_twin_container(state: &State, service: &Service, data: &DataId) -> Option<ServiceName> {
     let container = &service.spec.template.container;
-    // The service may get its own directory of this name on another node.
-    if !runs_database_server(container) || matches!(data, DataId::Path(_)) {
+    if !runs_database_server(container) {
         return None;
     }
+    // A path is other data on each node, so it counts only where the service's node is known.
+    let node = if matches!(data, DataId::Path(_)) { Some(find_known_node(state, service)?) } else { None };
     let mounts = state.list_data_mounts(&service.name, container, Slot::Replica(1));
     let mount = mounts.iter().find(|mount| mount.data == *data)?;
-    let server = Server { state, container, data, subpath: mount.subpath.as_deref(), node: None };
+    let server = Server { state, container, data, subpath: mount.subpath.as_deref(), node };
     let mut others = state.services_of(RUN_STACK).filter(|other| other.id != service.id);
     others.find(|other| server.is_twin(other) && !accepts_loss(&other.spec)).map(|other| other.name.clone())
+}
+
+/// Returns the node of a service's tasks, or else the only node that its placement rules allow.
+fn find_known_node(state: &State, service: &Service) -> Option<NodeId> {
+    state.tasks_of(service.id).filter_map(|task| task.node).last().or_else(|| {
+        let candidate =
+            Candidate { template: &service.spec.template, service: service.id, slot: Slot::Replica(1) };
+        let mut allowed = state.nodes().filter(|node| check_placement_rules(candidate, node).is_ok());
+        let first = allowed.next()?;
+        allowed.next().is_none().then_some(first.id)
+    })
 }
 
 /// Server of a database that is about to get some data.
@@ -119,18 +175,21 @@ impl Server<'_> {
     /// Returns whether `other` runs the same server on the same files.
     fn is_twin(&self, other: &Service) -> bool {
         let container = &other.spec.template.container;
-        let has_same_files = |task: &Task| {
-            let mounts = self.state.list_data_mounts(&other.name, container, task.slot);
+        // A server that has no node yet may get any.
+        let has_same_files = |slot: Slot, node: Option<NodeId>| {
+            let mounts = self.state.list_data_mounts(&other.name, container, slot);
             let is_same = |mount: &DataMount| {
                 mount.is_writable && mount.data == *self.data && mount.subpath.as_deref() == self.subpath
             };
-            task.node.is_some_and(|node| self.has_files_of(node)) && mounts.iter().any(is_same)
+            node.map_or(!other.is_standalone(), |node| self.has_files_of(node)) && mounts.iter().any(is_same)
         };
+        let mut serving = self.state.tasks_of(other.id).filter(|task| is_serving(task));
         self.is_same_program(container.get_image_name())
             && runs_database_server(container)
             && !other.removing
             && !self.replaces(container)
-            && self.state.tasks_of(other.id).any(|task| is_serving(task) && has_same_files(task))
+            && (serving.any(|task| has_same_files(task.slot, task.node))
+                || (awaits_task(self.state, other) && has_same_files(Slot::Replica(1), None)))
     }
 
     /// Returns the effect of an earlier version, or of a higher major one, than has last had the data.
@@ -169,6 +228,17 @@ impl Server<'_> {
             self.container.labels.get(label).is_some_and(|value| other.labels.get(label) == Some(value))
         })
     }
+}
+
+/// Returns whether a service was told to run, and the leader has yet to create its task.
+fn awaits_task(state: &State, service: &Service) -> bool {
+    let mut tasks = state.tasks_of(service.id);
+    if service.is_run() {
+        return tasks.next().is_none();
+    }
+    matches!(service.spec.mode, Mode::Replicated { replicas } if replicas > 0)
+        && !state.is_stopped(service)
+        && tasks.all(|task| task.desired > DesiredState::Running)
 }
 
 /// Returns whether the program of a task runs, or starts without a request of a user.

@@ -11,7 +11,10 @@ use crate::{
 };
 use std::{net::Ipv4Addr, sync::Arc};
 use wharf_leader::{
-    data_effects::{DeclaredVolumes, check_started_databases, list_container_effects, predict_data_effects},
+    data_effects::{
+        DeclaredVolumes, apply_command, check_started_databases, find_second_server, list_container_effects,
+        predict_data_effects,
+    },
     scheduler::choose_container_node,
 };
 use wharf_model::{
@@ -508,6 +511,26 @@ fn a_database_in_a_container_gets_no_twin_and_no_earlier_image() {
 
     set_phase(&mut world, id, ContainerPhase::Exited, Some(0));
     assert!(list_harms(&world, &of_compose("postgres:17.2", "2")).is_empty() && !needs_consent(&world));
+}
+
+#[test]
+fn a_database_counts_from_its_command_on() {
+    let run = |name: &str| {
+        let mut spec = create_database("postgres:17.2", "postgres");
+        spec.template.container.lifecycle = None;
+        "postgres:17.2".clone_into(&mut spec.template.container.image);
+        Command::Run { name: name.to_owned(), spec: spec.into(), node: None }
+    };
+    let services = [("db".to_owned(), create_service("postgres:17.2", VOLUME))].into();
+    let spec = StackSpec { name: "shop".to_owned(), services, ..StackSpec::default() };
+    let apply = Command::ApplyStack { spec, expected_version: None };
+    for (first, second) in [(&apply, &run("b")), (&run("a"), &apply), (&run("a"), &run("b"))] {
+        let world = World::at_newest_level(2);
+        assert_eq!(find_second_server(&world.state, second), None);
+        // The leader has created no task yet.
+        let after = apply_command(&world.state, first).unwrap();
+        assert!(find_second_server(&after, second).is_some(), "{first:?}, then {second:?}");
+    }
 }
 
 #[test]
