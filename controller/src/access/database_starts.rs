@@ -41,8 +41,8 @@ impl Turn {
         Some(turn)
     }
 
-    /// Refuses a command whose second server its first check could not see. That check has had the state of
-    /// `checked_index` at least. Without a start since then, a second server is one that the user has accepted.
+    /// Refuses a command whose second server its first check could not see. That check has seen the log
+    /// up to `checked_index`. Without a start since then, the user has accepted any second server.
     pub(super) fn check_again(&self, checked_index: u64, command: &Command) -> Result<(), Status> {
         if *self.last_index > checked_index
             && let Some(data) = find_second_server(&self.core.published.state(), command)
@@ -66,6 +66,7 @@ impl Turn {
             let reported = async { while is_unchanged() && changes.next().await.is_some() {} };
             // The start was given up, or the node is cut off. It still refuses a second container of its own.
             let _ = tokio::time::timeout(REPORT_TIMEOUT, reported).await;
+            drop(self);
         });
     }
 }

@@ -156,6 +156,8 @@ secrets: {{key: {{external: true}}}}
 
     // The restart of the only task is that of the service.
     cluster.run_ok(&["secret", "create", "key", &cluster.write_file("key", "third"), "--replace"]);
+    let plan = cluster.run_line("restart outer/app.1 --dry-run");
+    assert!(plan.contains("restart") && !plan.contains("app.1 would restart"), "{plan}");
     cluster.run_line("restart outer/app.1");
     assert_eq!(read("/run/secrets/key"), "third");
     cluster.run_ok(&["rm", "stack", "outer", "--yes"]);

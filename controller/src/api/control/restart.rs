@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use tonic::Status;
 
-use super::service_or_task::ServiceOrTask;
+use super::{service_or_task::ServiceOrTask, stacks::check_full_disks};
 use crate::access::{
     Call,
     write_request::{Lookup, look_up, write},
@@ -36,11 +36,14 @@ pub(super) async fn restart_tasks(
         Lookup::Found(command) => command,
         Lookup::AlreadyExecuted(response) => return Ok(response),
     };
+    if let Command::RestartService { service } = &command {
+        check_full_disks(call, &command, std::slice::from_ref(service))?;
+    }
     write(call, &request.request_id, command).await
 }
 
 /// Returns the command that restarts tasks. A replaced secret or config reaches only a whole service, so the
-/// restart of all its tasks becomes that of the service. The task of a job is only an attempt within its run.
+/// restart of all its tasks becomes that of the service.
 fn choose_command(state: &State, tasks: Vec<(TaskId, DesiredState)>) -> Result<Command, Status> {
     let ids = BTreeSet::from_iter(tasks.iter().map(|(id, _)| *id));
     let services = BTreeSet::from_iter(ids.iter().filter_map(|id| Some(state.task(*id)?.service)));
@@ -50,9 +53,7 @@ fn choose_command(state: &State, tasks: Vec<(TaskId, DesiredState)>) -> Result<C
         .find(|service| !service.spec.mode.is_job() && !state.list_replaced_files(service).is_empty());
     let Some(service) = outdated else { return Ok(Command::SetDesired { tasks }) };
     let name = &service.name;
-    if services.len() == 1
-        && state.tasks_of(service.id).all(|task| !task.is_wanted() || ids.contains(&task.id))
-    {
+    if state.find_whole_restart(&ids).is_some() {
         return Ok(Command::RestartService { service: name.clone() });
     }
     Err(Status::failed_precondition(format!(

@@ -144,7 +144,7 @@ pub(super) async fn restart_service(
 }
 
 /// Refuses a restart of services that may delete their own files, because those are on a full disk.
-fn check_full_disks(call: &Call, command: &Command, names: &[ServiceName]) -> Result<(), Status> {
+pub(super) fn check_full_disks(call: &Call, command: &Command, names: &[ServiceName]) -> Result<(), Status> {
     let state = call.published.state();
     let mut services = names.iter().filter_map(|name| state.service_named(name));
     let Some((service, task)) =

@@ -7,12 +7,12 @@ use tonic::Status;
 
 use super::{Change, ImageReader, convert_rejection, plan_change};
 use crate::access::Requester;
-use wharf_model::{ServiceName, keywords::Keyword};
+use wharf_model::{ServiceName, ids::TaskId, keywords::Keyword};
 use wharf_proto::{
     remarks::NoteKind,
     v1::{Operation, PlanStackResponse, PlannedChange, PlannedNote},
 };
-use wharf_replicated::{command::Command, diff::DifferenceKind, state::State};
+use wharf_replicated::{access::Action, command::Command, diff::DifferenceKind, state::State};
 
 /// Largest number of services in an operation.
 const MAX_SERVICES: usize = 1000;
@@ -27,7 +27,15 @@ pub async fn plan_operation(
     state: &State,
     operation: &Operation,
 ) -> Result<PlanStackResponse, Status> {
-    let (stack, names) = parse_names(operation)?;
+    let (stack, names) = if operation.restarted_tasks.is_empty() {
+        parse_names(operation)?
+    } else {
+        let whole = state
+            .find_whole_restart(&parse_tasks(operation)?)
+            .filter(|service| requester.rights.allows(Action::Read, &service.name.stack));
+        let Some(service) = whole else { return Ok(PlanStackResponse::default()) };
+        (service.name.stack.to_string(), vec![service.name.clone()])
+    };
     let is_restart = operation.replicas.is_empty();
     // The restart of such a job is a run, which changes no spec.
     let (jobs, others): (Vec<ServiceName>, Vec<ServiceName>) = names.into_iter().partition(|name| {
@@ -51,6 +59,16 @@ pub async fn plan_operation(
     }
     plan.changes.extend(jobs.iter().map(|job| describe_restart(job.to_string())));
     Ok(plan)
+}
+
+/// Returns the tasks of an operation that restarts single ones.
+fn parse_tasks(operation: &Operation) -> Result<BTreeSet<TaskId>, Status> {
+    if !operation.replicas.is_empty() || !operation.restarted.is_empty() {
+        return Err(Status::invalid_argument("operation: must name either services or tasks"));
+    }
+    let ids = operation.restarted_tasks.iter().map(|text| text.parse());
+    ids.collect::<Result<_, _>>()
+        .map_err(|_| Status::invalid_argument("restarted_tasks: must be ids of tasks"))
 }
 
 /// Returns the stack and the services of an operation.

@@ -56,6 +56,18 @@ pub(crate) async fn restart(client: &Client, args: Restart, wait_timeout: Durati
             .any(|task| (task.name == *name || task.id == *name) && containers.contains(&task.service))
     };
     single_tasks.retain(|name| !is_container_task(name));
+    // With a replaced secret, the restart of all its tasks is that of the service, which has a plan.
+    tasks.retain(|task| !containers.contains(&task.service));
+    if let Some(task) = tasks.first() {
+        let restarted_tasks = tasks.iter().map(|task| task.id.clone()).collect();
+        let plan = client.try_plan_operation(Operation { restarted_tasks, ..Operation::default() }).await?;
+        if plan.is_some_and(|plan| !plan.changes.is_empty()) {
+            single_tasks.clear();
+            if !services.contains(&task.service) {
+                services.push(task.service.clone());
+            }
+        }
+    }
     let operation = Operation { restarted: services.clone(), ..Operation::default() };
     show_operation(client, operation, args.dry_run, args.accept_loss).await?;
     if args.dry_run {

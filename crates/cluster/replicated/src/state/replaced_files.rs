@@ -5,9 +5,22 @@
 //! only when it is applied.
 
 use super::{State, dependency::has_finished};
-use wharf_model::{FileUse, Service, ServiceSpec, StoredFile, TaskTemplate, level::Level};
+use std::collections::BTreeSet;
+use wharf_model::{FileUse, Service, ServiceSpec, StoredFile, TaskTemplate, ids::TaskId, level::Level};
 
 impl State {
+    /// Returns the service whose restart the restart of `tasks` has to become: they are all its tasks, and
+    /// one of its files was replaced. The task of a job is only an attempt within its run.
+    #[must_use]
+    pub fn find_whole_restart(&self, tasks: &BTreeSet<TaskId>) -> Option<&Service> {
+        let service: &Service = self.service(self.task(*tasks.first()?)?.service)?;
+        let is_whole = !service.spec.mode.is_job()
+            && !self.list_replaced_files(service).is_empty()
+            && tasks.iter().all(|id| self.task(*id).is_some_and(|task| task.service == service.id))
+            && self.tasks_of(service.id).all(|task| !task.is_wanted() || tasks.contains(&task.id));
+        is_whole.then_some(service)
+    }
+
     fn restarts_with_replaced_files(&self) -> bool {
         self.level() >= Level::REPLACED_FILES
     }
