@@ -1,5 +1,5 @@
 //! Lets the servers of databases start one after the other. The check for a second server reads the state, so
-//! two starts at once would both pass it. A start therefore keeps its *turn* until the state shows its result.
+//! two starts at once would both pass it. So a start keeps its *turn* until the state shows its result.
 
 use std::{sync::Arc, time::Duration};
 
