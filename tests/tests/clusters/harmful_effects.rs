@@ -226,6 +226,19 @@ fn the_start_of_an_existing_container_does_no_harm() {
         expect_refusals(&[docker.run_err(&["start", &old]).1], Effect::EarlierImage.describe());
         docker.run_ok(&["start", &second]);
     }
+
+    // The node's own check does not know the tasks of `wharf run`.
+    let docker = shop.cluster.docker();
+    docker.run_ok(&["create", "--name", "racer", "-v", "race:/data", &later]);
+    let volumes = shop.cluster.run_line("get volumes -o name");
+    let mount = format!("{}:/data", volumes.lines().find(|name| name.contains("race")).unwrap());
+    let spawn =
+        |name| shop.cluster.client_command(&["run", "-d", "--name", name, "-v", &mount, &later]).spawn();
+    let runs = ["one", "two", "three"].map(|name| spawn(name).unwrap());
+    let has_started = docker.run(&["start", "racer"]).status.success();
+    let started_runs = runs.map(|mut run| run.wait().unwrap().success());
+    let servers = started_runs.into_iter().chain([has_started]).filter(|is_started| *is_started).count();
+    assert_eq!(servers, 1, "{started_runs:?}, {has_started}");
 }
 
 #[test]
