@@ -52,7 +52,7 @@ use archive::Archive;
 use names::MeasuredNames;
 use reading::CounterSnapshot;
 use recent::RecentMeter;
-use sample::{Sample, merge_samples};
+use sample::{Sample, limit_replicas, merge_samples};
 use space_users::SpaceUsers;
 use summary::Summary;
 
@@ -184,6 +184,7 @@ impl History {
         let mut sample = current.take_sample();
         // The requests of routes are not part of a reading. `measure_recent` has collected them.
         sample.series.extend(self.recent.lock().take_unsampled());
+        sample.series = limit_replicas(sample.series);
         if let Some(names) = self.measured_names.lock().as_mut() {
             names.add(&sample);
         }

@@ -240,13 +240,12 @@ impl Proxy {
         processes::read_counters(socket).await
     }
 
-    /// Returns the last lines of the access log.
-    pub(crate) async fn read_log(&self, request: ReadProxyLogRequest) -> Vec<u8> {
+    /// Returns the last matching lines of the access log, in parts that fit into a message.
+    pub(crate) async fn read_log(&self, request: ReadProxyLogRequest) -> Vec<Vec<u8>> {
+        /// A search holds both files in memory, so users must not be able to run many at once.
+        static SEARCH: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+        let _guard = SEARCH.lock().await;
         let directory = self.paths.log.clone();
-        tokio::task::spawn_blocking(move || {
-            log::read_tail(&directory, request.tail as usize, request.only_problems)
-        })
-        .await
-        .unwrap_or_default()
+        tokio::task::spawn_blocking(move || log::search(&directory, &request)).await.unwrap_or_default()
     }
 }

@@ -4,7 +4,7 @@
 //! * [`gate`]: identifies the caller of each gRPC call, and forwards the call to the leader if necessary
 //! * `call`: checks each command against roles, permits and quotas; `write_request`: idempotent writes
 //! * `requester`: the part of a call that checks and plans need
-//! * `views`: the objects that a client may read
+//! * `views`: the objects that a client may read; `readable`: the stacks whose past it may read
 //! * `audit`, `traces`: record what clients do
 //! * `delegation`: a client with which the leader acts for a user
 //! * `command_owners`: the users whose commands run in containers
@@ -20,6 +20,7 @@ pub(crate) mod delegation;
 pub mod gate;
 pub(crate) mod holders;
 pub(crate) mod outgoing;
+pub(crate) mod readable;
 pub(crate) mod renew;
 mod requester;
 mod traces;

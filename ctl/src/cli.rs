@@ -55,7 +55,7 @@ pub use job::JobCommand;
 pub use machine::{AddMachines, Doctor, JoinCommand, MachineCommand, RemoveMachine, Upgrade};
 pub use network::{CreateNetwork, NetworkCommand};
 pub use notify::{AddTarget, NotifyCommand, Severity, SilencedProblems};
-pub use proxy::{ProxyCommand, ProxySettings};
+pub use proxy::{ProxyCommand, ProxyLogs, ProxySettings};
 pub use query::{Describe, Events, Get, LabelFilter, Logs, Status};
 pub use registry::{Login, RegistryCommand, ReplaceRegistry, SetRegistry};
 pub use registry_user::{GrantArgs, RegistryUserCommand};

@@ -49,6 +49,20 @@ pub fn list_names<'a>(stack: &'a str, full_name: &'a str) -> [&'a str; 3] {
     [full_name, full_name.split_once('/').map_or(full_name, |(_, name)| name), stack]
 }
 
+/// Returns the names by which users find a replica, such as `["shop/web.3", "web.3"]`.
+#[must_use]
+pub fn list_replica_names(full_name: &str) -> [&str; 2] {
+    [full_name, full_name.split_once('/').map_or(full_name, |(_, name)| name)]
+}
+
+/// Returns the part of a removal's plan about the history that only this node has.
+#[must_use]
+pub fn describe_lost_history(node: &str) -> String {
+    format!(
+        "node {node}: its logs and measurements go, so wharf logs, proxy logs and stats --since will lack them"
+    )
+}
+
 /// Returns the hash of a name (FNV-1a). Agents and controllers compare these hashes, so the function must
 /// stay the same in all versions.
 #[must_use]

@@ -39,6 +39,7 @@ pub mod plan_text;
 pub mod plans;
 pub mod point_text;
 pub mod project;
+pub mod proxy_log;
 pub mod remarks;
 pub mod remedies;
 pub mod removals;

@@ -184,10 +184,16 @@ impl Streams {
                 let _ = sender.send(stream_data(Data::RemovedLogs(answer))).await;
             }
             Some(What::ProxyLog(request)) => {
-                let lines =
-                    OptionFuture::from(self.proxy.as_ref().map(|proxy| proxy.read_log(request))).await;
-                // This fails if the leader no longer waits.
-                let _ = sender.send(stream_data(Data::Bytes(lines.unwrap_or_default().into()))).await;
+                let parts = OptionFuture::from(self.proxy.as_ref().map(|proxy| proxy.read_log(request)));
+                let parts = tokio::select! {
+                    parts = Box::pin(parts) => parts,
+                    () = wait_until_closed(&mut stream) => return,
+                };
+                // A node without a proxy answers with an empty log.
+                for part in parts.unwrap_or_else(|| vec![Vec::new()]) {
+                    // This fails if the leader no longer waits.
+                    let _ = sender.send(stream_data(Data::Bytes(part.into()))).await;
+                }
             }
             // Sends a blob of an image to the leader, which passes it on to another node.
             Some(What::Blob(request)) => {

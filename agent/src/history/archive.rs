@@ -143,7 +143,8 @@ mod tests {
         let values = [Value::CpuMicros, Value::MemoryKibSeconds, Value::BytesRead, Value::BytesWritten];
         let mut totals = Totals::from(values.map(|value| (value, 1 << 40)));
         totals.add_all(&[(Value::BytesReceived, 1 << 40), (Value::BytesSent, 1 << 40)].into());
-        let subject = Subject { kind: 2, stack: "s".repeat(20), name: "n".repeat(40), created: START };
+        let (stack, name, replica) = ("s".repeat(20), "n".repeat(40), ".1".to_owned());
+        let subject = Subject { kind: 2, stack, name, created: START, replica };
         let sample = Sample { series: vec![Series { subject, totals }; 100], ..create_sample(0) };
         for files in Archive::new(Path::new("")).0 {
             let bytes =

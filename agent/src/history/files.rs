@@ -197,7 +197,13 @@ mod tests {
             .unwrap();
         let mut samples = Vec::new();
         files.read(&(0..20), &mut |sample| samples.push(sample));
-        let subject = Subject { kind: 2, stack: "a".to_owned(), name: "a/b".to_owned(), created: 4 };
+        let subject = Subject {
+            kind: 2,
+            stack: "a".to_owned(),
+            name: "a/b".to_owned(),
+            created: 4,
+            replica: String::new(),
+        };
         let totals = [(Value::CpuMicros, 7), (Value::Restarts, 8), (Value::SlowRequests, 9)].into();
         assert_eq!(samples, [Sample { start: 5, millis: 60, series: vec![Series { subject, totals }] }]);
     }

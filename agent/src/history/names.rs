@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use wharf_proto::history::{DAY, MAX_STORED_NAMES, RESOLUTIONS, hash_name, list_names};
+use wharf_proto::history::{DAY, MAX_STORED_NAMES, RESOLUTIONS, hash_name, list_names, list_replica_names};
 use wharf_proto::v1::StoredNames;
 
 use super::sample::{Sample, Series};
@@ -28,9 +28,13 @@ pub(super) struct MeasuredNames {
     last_overflow: Option<u64>,
 }
 
-/// Returns the hashes of the names by which users find a series, such as `shop/web`, `web` and `shop`.
-fn hash_series(series: &Series) -> [u32; 3] {
-    list_names(&series.subject.stack, &series.subject.name).map(hash_name)
+/// Returns the hashes of the names by which users find a series, such as `shop/web`, `shop` and `web.3`.
+fn hash_series(series: &Series) -> Vec<u32> {
+    let mut hashes = list_names(&series.subject.stack, &series.subject.name).map(hash_name).to_vec();
+    if let Some(replica) = series.subject.format_replica() {
+        hashes.extend(list_replica_names(&replica).map(hash_name));
+    }
+    hashes
 }
 
 impl MeasuredNames {
@@ -58,7 +62,8 @@ impl MeasuredNames {
             hashes.extend(list_names(stack, &task.service).map(hash_name));
             // The task's own names are listed in advance, because a client can ask for its log right after
             // its removal, before the leader has the next list.
-            hashes.extend([hash_name(&task.name), hash_name(&task.id.to_string())]);
+            hashes.extend(list_replica_names(&task.name).map(hash_name));
+            hashes.insert(hash_name(&task.id.to_string()));
         }
         let overflows = hashes.len() > MAX_STORED_NAMES || self.last_overflow.is_some_and(is_stored);
         StoredNames { hashes: if overflows { Vec::new() } else { hashes.into_iter().collect() }, overflows }

@@ -3,11 +3,8 @@
 
 use wharf_proto::history::FAILURE_STREAK;
 use wharf_proto::v1::RouteOutcomes;
-use wharf_routes::control::{CLIENT_LEFT, RouteCounters};
+use wharf_routes::control::{CLIENT_LEFT, RouteCounters, SLOW_BUCKET};
 
-/// Index of the histogram bucket that counts the requests of at most 1.2 s (see `DURATION_BUCKETS` in
-/// `wharf_routes`). All longer requests are slow.
-pub(super) const SLOW_BUCKET: usize = 2;
 /// Longest reason of a failure that is reported, in characters.
 const MAX_CAUSE_CHARS: usize = 200;
 

@@ -1,6 +1,6 @@
 //! Takes *readings*: snapshots of the cumulative counters of the node and its tasks. The difference between
 //! two readings is a *sample*, which has the sums (`Totals`) of that interval for the node and for each
-//! service.
+//! replica of a service.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -138,6 +138,7 @@ impl CounterSnapshot {
                     stack: origin.stack.clone(),
                     name: task.service.clone(),
                     created: origin.service_created,
+                    replica: task.name.strip_prefix(task.service.as_str()).unwrap_or_default().to_owned(),
                 },
                 deployed: origin.deployed,
                 restarts: u64::from(origin.is_restart)

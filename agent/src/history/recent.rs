@@ -15,9 +15,9 @@ use wharf_proto::v1::{
     BalanceReport, DiskSpace, Kind, NodeUsage, NodeUse, RecentRoute, RecentUsage, RouteOutcomes,
     RouteRequests,
 };
-use wharf_routes::control::Counters;
+use wharf_routes::control::{Counters, RequestSums};
 
-use super::outcomes::{Results, SLOW_BUCKET};
+use super::outcomes::Results;
 use super::reading::Resources;
 use super::sample::{Series, Subject, Totals, Value};
 
@@ -38,8 +38,41 @@ type RouteName = (String, String);
 struct RouteSums {
     /// Sums in the form in which samples store them.
     totals: Totals,
+    /// Parts of `totals` by the name of the replica.
+    replicas: BTreeMap<String, Totals>,
     /// Numbers of successful and failed requests, for the sliding windows.
     results: Results,
+}
+
+impl RouteSums {
+    /// Returns the requests since `earlier` by replica. Those that went to no task have an empty name.
+    fn split_new_requests(&self, earlier: Option<&RouteSums>) -> Vec<(String, Totals)> {
+        let subtract = |now: &Totals, before: Option<&Totals>| {
+            before.map_or_else(|| now.clone(), |before| now.subtract(before))
+        };
+        let mut rest = subtract(&self.totals, earlier.map(|earlier| &earlier.totals));
+        let mut parts = Vec::new();
+        for (replica, totals) in &self.replicas {
+            let part = subtract(totals, earlier.and_then(|earlier| earlier.replicas.get(replica)));
+            rest = rest.subtract(&part);
+            parts.push((replica.clone(), part));
+        }
+        parts.push((String::new(), rest));
+        parts.retain(|(_, part)| part.get(Value::Requests) > 0);
+        parts
+    }
+
+    /// Returns whether these sums can have grown from `earlier`. After a restart of the proxy, some have
+    /// fallen.
+    fn continues(&self, earlier: &RouteSums) -> bool {
+        let has_grown =
+            |now: &Totals, before: &Totals| before.get(Value::Requests) <= now.get(Value::Requests);
+        has_grown(&self.totals, &earlier.totals)
+            && earlier
+                .replicas
+                .iter()
+                .all(|(name, before)| self.replicas.get(name).is_some_and(|now| has_grown(now, before)))
+    }
 }
 
 /// Recent readings of the machine and the proxy.
@@ -54,8 +87,8 @@ pub(super) struct RecentMeter {
     /// Time of these counters by the machine's clock.
     counted_at: u64,
     requests: BTreeMap<RouteName, RouteHistory>,
-    /// Requests that are in no sample yet.
-    unsampled: BTreeMap<RouteName, Totals>,
+    /// Requests that are in no sample yet, by route and replica.
+    unsampled: BTreeMap<(RouteName, String), Totals>,
     /// Memory of the tasks that had the most at the last reading of the containers.
     pub(super) largest_tasks: BTreeMap<u64, u64>,
 }
@@ -140,21 +173,18 @@ impl RecentMeter {
         // The first reading is only the baseline, because it includes the requests from before this agent
         // process.
         if let Some(earlier) = &self.counters {
-            for (name, RouteSums { totals, results }) in &counters {
+            for (name, sums) in &counters {
                 let before = earlier.get(name);
-                let new_totals = match before {
-                    Some(before) if before.totals.get(Value::Requests) <= totals.get(Value::Requests) => {
-                        totals.subtract(&before.totals)
-                    }
-                    // The route is new, or the proxy has restarted. So all its requests are new.
-                    _ => totals.clone(),
-                };
-                if new_totals.get(Value::Requests) > 0 {
-                    let new_results = results.subtract(before.map(|before| &before.results));
+                // If the route is new, or the proxy has restarted, all its requests are new.
+                let parts = sums.split_new_requests(before.filter(|before| sums.continues(before)));
+                if !parts.is_empty() {
+                    let new_results = sums.results.subtract(before.map(|before| &before.results));
                     let history = self.requests.entry(name.clone()).or_default();
                     new_results.update_outcomes(&mut history.outcomes, self.counted_at, clock);
                     history.readings.push_back((now, new_results));
-                    self.unsampled.entry(name.clone()).or_default().add_all(&new_totals);
+                }
+                for (replica, totals) in parts {
+                    self.unsampled.entry((name.clone(), replica)).or_default().add_all(&totals);
                 }
             }
         }
@@ -202,12 +232,13 @@ impl RecentMeter {
 
     /// Returns the requests that are in no sample yet.
     pub(super) fn list_unsampled(&self) -> Vec<Series> {
-        let convert = |((stack, name), totals): (&RouteName, &Totals)| Series {
+        let convert = |(((stack, name), replica), totals): (&(RouteName, String), &Totals)| Series {
             subject: Subject {
                 kind: Kind::Route.into(),
                 stack: stack.clone(),
                 name: format!("{stack}/{name}"),
                 created: 0,
+                replica: replica.clone(),
             },
             totals: totals.clone(),
         };
@@ -226,18 +257,14 @@ impl RecentMeter {
 fn sum_by_route(counters: &Counters) -> BTreeMap<RouteName, RouteSums> {
     let mut sums: BTreeMap<RouteName, RouteSums> = BTreeMap::new();
     for route in counters.routes.iter().filter(|route| !route.route.is_empty()) {
-        let RouteSums { totals, results } =
+        let RouteSums { totals, replicas, results } =
             sums.entry((route.stack.clone(), route.route.clone())).or_default();
         results.add(route);
         for (kind, counts) in &route.requests {
-            totals.add(Value::Requests, counts.count);
-            totals.add(Value::Errors, if kind.code >= 500 { counts.count } else { 0 });
-            // WebSockets and event streams are not timed, because they last as long as their clients like.
-            if !matches!(&*kind.protocol, "websocket" | "sse") {
-                totals.add(Value::TimedRequests, counts.count);
-                totals.add(Value::RequestMicros, (counts.seconds * 1e6) as u64);
-                totals.add(Value::SlowRequests, counts.count.saturating_sub(counts.buckets[SLOW_BUCKET]));
-            }
+            totals.add_all(&Totals::from(&RequestSums::of_kind(kind, counts)));
+        }
+        for (replica, part) in &route.replicas {
+            replicas.entry(replica.clone()).or_default().add_all(&Totals::from(part));
         }
     }
     sums
@@ -302,6 +329,23 @@ mod tests {
         assert_eq!(measure(26 + OUTCOME_LIFETIME / 1000, Some((5, 0))), None);
         assert_eq!(meter.take_unsampled()[0].totals.get(Value::Requests), 9);
         assert!(meter.take_unsampled().is_empty());
+    }
+
+    #[test]
+    fn the_requests_of_a_route_are_split_among_its_replicas_and_the_rest() {
+        let mut meter = RecentMeter::default();
+        for (good, failed, slow) in [(10, 0, 4), (15, 2, 5)] {
+            let mut counters = create_counters(good, failed);
+            let sums = RequestSums { requests: good, slow, ..RequestSums::default() };
+            counters.routes[0].replicas.insert("shop/web.2".to_owned(), sums);
+            meter.measure(Instant::now(), 0, &NodeUsage::default(), Some(&counters));
+        }
+        let series = meter.take_unsampled();
+        let found = series.iter().map(|Series { subject, totals }| {
+            (subject.replica.as_str(), [Value::Requests, Value::Errors].map(|value| totals.get(value)))
+        });
+        assert_eq!(Vec::from_iter(found), [("", [2, 2]), ("shop/web.2", [5, 0])]);
+        assert_eq!(series[1].totals.get(Value::SlowRequests), 1);
     }
 
     #[test]

@@ -8,6 +8,10 @@ use std::collections::BTreeMap;
 
 use prost::Message;
 use wharf_proto::v1::Kind;
+use wharf_routes::control::RequestSums;
+
+/// Largest number of series that replicas add to a stored sample. More would shorten the history of all.
+const MAX_EXTRA_SERIES: usize = 100;
 
 /// Measurements of one interval.
 #[derive(Clone, PartialEq, Message)]
@@ -31,7 +35,7 @@ pub(super) struct Series {
     pub(super) totals: Totals,
 }
 
-/// The node, a service or a route.
+/// The node, a service or a route, or the part of one replica in it.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Message)]
 pub(super) struct Subject {
     /// A [`Kind`].
@@ -46,11 +50,21 @@ pub(super) struct Subject {
     /// Creation time of a service; 0 for the others.
     #[prost(uint64, tag = "4")]
     pub(super) created: u64,
+    /// For a service, the end of a replica's name, such as `.3`. For a route, its whole name. Empty for the
+    /// usage that is attributed to no replica.
+    #[prost(string, tag = "5")]
+    pub(super) replica: String,
 }
 
 impl Subject {
     pub(super) fn is(&self, kind: Kind) -> bool {
         self.kind == i32::from(kind)
+    }
+
+    /// Returns the full name of the replica, such as `shop/web.3`, if there is one.
+    pub(super) fn format_replica(&self) -> Option<String> {
+        let start = if self.is(Kind::Service) { self.name.as_str() } else { "" };
+        (!self.replica.is_empty()).then(|| format!("{start}{}", self.replica))
     }
 }
 
@@ -134,6 +148,44 @@ impl<const N: usize> From<[(Value, u64); N]> for Totals {
     }
 }
 
+impl From<&RequestSums> for Totals {
+    fn from(sums: &RequestSums) -> Self {
+        Totals::from([
+            (Value::Requests, sums.requests),
+            (Value::Errors, sums.errors),
+            (Value::TimedRequests, sums.timed),
+            (Value::RequestMicros, sums.micros),
+            (Value::SlowRequests, sums.slow),
+        ])
+    }
+}
+
+/// Sums up the replicas of the subjects that have the most, until at most [`MAX_EXTRA_SERIES`] series are
+/// left beyond one for each subject.
+pub(super) fn limit_replicas(series: Vec<Series>) -> Vec<Series> {
+    let mut by_subject: BTreeMap<Subject, Vec<Series>> = BTreeMap::new();
+    for part in series {
+        by_subject.entry(Subject { replica: String::new(), ..part.subject.clone() }).or_default().push(part);
+    }
+    let mut subjects = Vec::from_iter(by_subject);
+    subjects.sort_by_key(|(_, parts)| parts.len());
+    let mut extra = 0;
+    let mut limited = Vec::new();
+    for (subject, parts) in subjects {
+        extra += parts.len() - 1;
+        if extra <= MAX_EXTRA_SERIES {
+            limited.extend(parts);
+        } else {
+            let mut totals = Totals::default();
+            for part in &parts {
+                totals.add_all(&part.totals);
+            }
+            limited.push(Series { subject, totals });
+        }
+    }
+    limited
+}
+
 /// Converts a map of sums into a list of series.
 pub(super) fn list_series(totals: BTreeMap<Subject, Totals>) -> Vec<Series> {
     totals.into_iter().map(|(subject, totals)| Series { subject, totals }).collect()
@@ -155,4 +207,24 @@ pub(super) fn merge_samples(samples: &[Sample]) -> Sample {
 /// Rounds `time` down to a multiple of `length`.
 pub(super) fn align(time: u64, length: u64) -> u64 {
     time - time % length.max(1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_service_with_very_many_replicas_is_stored_as_their_sum() {
+        let create = |name: &'static str, replicas: usize| {
+            (1..=replicas).map(move |slot| Series {
+                subject: Subject { name: name.to_owned(), replica: format!(".{slot}"), ..Subject::default() },
+                totals: [(Value::CpuMicros, 1)].into(),
+            })
+        };
+        let limited = limit_replicas(create("many", 101).chain(create("two", 2)).collect());
+        let found = limited.iter().map(|Series { subject, totals }| {
+            (subject.name.as_str(), subject.replica.as_str(), totals.get(Value::CpuMicros))
+        });
+        assert_eq!(Vec::from_iter(found), [("two", ".1", 1), ("two", ".2", 1), ("many", "", 101)]);
+    }
 }

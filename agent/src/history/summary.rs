@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use wharf_proto::history::{DEPLOYMENT, MAX_MARKS, MAX_SERIES, RESTART, list_names};
+use wharf_proto::history::{DEPLOYMENT, MAX_MARKS, MAX_SERIES, RESTART, list_names, list_replica_names};
 use wharf_proto::v1::{Kind, UsageHistory, UsageMark, UsagePoint, UsageQuery, UsageSeries};
 
 use super::sample::{Sample, Series, Subject, Totals, Value, align};
@@ -16,9 +16,9 @@ pub(super) struct Summary<'a> {
     query: &'a UsageQuery,
     /// Milliseconds in which the agent has measured, by the start of the step.
     measured: BTreeMap<u64, u64>,
-    /// Sums by the subject's name and stack, and then by the start of the step.
-    series: BTreeMap<(String, String), BTreeMap<u64, Totals>>,
-    /// Number of restarts, by the start of the step and the service.
+    /// Sums by the subject's name, stack and replica, and then by the start of the step.
+    series: BTreeMap<(String, String, String), BTreeMap<u64, Totals>>,
+    /// Number of restarts, by the start of the step and the service or replica.
     restarts: BTreeMap<(u64, String), u64>,
     /// Time and service of each deployment.
     deployments: BTreeSet<(u64, String)>,
@@ -47,20 +47,24 @@ impl<'a> Summary<'a> {
         }
         *self.measured.entry(step_start).or_default() += sample.millis;
         for Series { subject, totals } in &sample.series {
-            let is_wanted = subject.kind == query.kind && is_named(subject, &query.names);
+            let replicas = select_replicas(query, subject);
             // A query for the node also shows the marks of its services.
-            let wants_marks = is_wanted || query.kind() == Kind::Node;
+            let wants_marks = !replicas.is_empty() || query.kind() == Kind::Node;
             if !wants_marks || !may_read(query, subject, sample.start) {
                 continue;
             }
             if totals.get(Value::Restarts) > 0 {
-                *self.restarts.entry((step_start, subject.name.clone())).or_default() +=
-                    totals.get(Value::Restarts);
+                let own_names =
+                    replicas.iter().map(|name| if name.is_empty() { &subject.name } else { name });
+                for name in own_names.chain(replicas.is_empty().then_some(&subject.name)) {
+                    *self.restarts.entry((step_start, name.clone())).or_default() +=
+                        totals.get(Value::Restarts);
+                }
             }
             let deployments = totals.deployments.iter().filter(|at| range.contains(*at));
             self.deployments.extend(deployments.map(|at| (*at, subject.name.clone())));
-            if is_wanted {
-                let key = (subject.name.clone(), subject.stack.clone());
+            for replica in replicas {
+                let key = (subject.name.clone(), subject.stack.clone(), replica);
                 if self.series.len() < MAX_SERIES || self.series.contains_key(&key) {
                     self.series.entry(key).or_default().entry(step_start).or_default().add_all(totals);
                 } else {
@@ -72,13 +76,13 @@ impl<'a> Summary<'a> {
 
     /// Returns the answer. Of the marks, it keeps the newest `MAX_MARKS`.
     pub(super) fn finish(self) -> UsageHistory {
-        let series = self.series.into_iter().map(|((name, stack), steps)| {
+        let series = self.series.into_iter().map(|((name, stack, replica), steps)| {
             let convert = |(at, totals): (u64, Totals)| {
                 // At least 1, because `create_point` divides by it.
                 let measured_millis = self.measured.get(&at).copied().unwrap_or(0).max(1);
                 create_point(at, &totals, measured_millis)
             };
-            UsageSeries { name, stack, points: steps.into_iter().map(convert).collect() }
+            UsageSeries { name, stack, replica, points: steps.into_iter().map(convert).collect() }
         });
         let mark = |kind: &str, (at, service), count| UsageMark { at, kind: kind.to_owned(), service, count };
         let mut marks: Vec<UsageMark> =
@@ -93,6 +97,22 @@ impl<'a> Summary<'a> {
             ..UsageHistory::default()
         }
     }
+}
+
+/// Returns the series of the answer to which a subject contributes: the name of its replica, an empty name for
+/// the sum of all replicas, both or none.
+fn select_replicas(query: &UsageQuery, subject: &Subject) -> Vec<String> {
+    if subject.kind != query.kind {
+        return Vec::new();
+    }
+    let is_whole_named = is_named(subject, &query.names);
+    let replica = subject.format_replica();
+    let is_summed = is_whole_named && (!query.by_replica || replica.is_none());
+    let replica = replica.filter(|replica| {
+        (is_whole_named && query.by_replica)
+            || query.names.iter().any(|name| list_replica_names(replica).contains(&name.as_str()))
+    });
+    is_summed.then(String::new).into_iter().chain(replica).collect()
 }
 
 /// Returns whether one of `names` is the subject's full name, its short name or its stack. No names select
@@ -146,14 +166,21 @@ mod tests {
     fn answer(kind: Kind, name: &str, readable: ReadableStacks) -> UsageHistory {
         let names = name.split_terminator(' ').map(str::to_owned).collect();
         let readable = Some(readable);
+        let (until, step) = (4 * MINUTE, 2 * MINUTE);
         let query =
-            UsageQuery { kind: kind.into(), names, since: 0, until: 4 * MINUTE, step: 2 * MINUTE, readable };
+            UsageQuery { kind: kind.into(), names, since: 0, until, step, readable, by_replica: false };
         let mut summary = Summary::new(&query);
         for minute in 0..5 {
             let create = |kind: Kind, name: &str, created, totals: Totals| {
                 let stack = name.split('/').next().unwrap().to_owned();
                 Series {
-                    subject: Subject { kind: kind.into(), stack, name: name.to_owned(), created },
+                    subject: Subject {
+                        kind: kind.into(),
+                        stack,
+                        name: name.to_owned(),
+                        created,
+                        replica: String::new(),
+                    },
                     totals,
                 }
             };
@@ -191,6 +218,32 @@ mod tests {
         let node = answer(Kind::Node, "", all());
         assert_eq!((node.series.len(), node.series[0].points[0].sent), (1, 10));
         assert_eq!(list_marks(&node)[0], "blog/db restarted 2 times");
+    }
+
+    #[test]
+    fn replicas_are_summed_unless_they_are_asked_for_and_older_samples_have_only_sums() {
+        let kind = Kind::Service.into();
+        let series = ["", ".1", ".2"].map(|replica| {
+            let (stack, name) = ("shop".to_owned(), "shop/web".to_owned());
+            let subject = Subject { kind, stack, name, created: 1, replica: replica.to_owned() };
+            Series { subject, totals: [(Value::BytesSent, 60), (Value::Restarts, 1)].into() }
+        });
+        let sample = Sample { start: 0, millis: MINUTE, series: series.to_vec() };
+        let ask = |name: &str, by_replica| {
+            let readable = Some(ReadableStacks { all: true, ..ReadableStacks::default() });
+            let names = vec![name.to_owned()];
+            let query =
+                UsageQuery { kind, names, since: 0, until: MINUTE, step: MINUTE, readable, by_replica };
+            let mut summary = Summary::new(&query);
+            summary.add(&sample);
+            let history = summary.finish();
+            let rows =
+                history.series.iter().map(|series| format!("{}={}", series.replica, series.points[0].sent));
+            Vec::from_iter(rows.chain(list_marks(&history)))
+        };
+        assert_eq!(ask("shop", false), ["=3", "shop/web restarted 3 times"]);
+        assert_eq!(ask("web.2", false), ["shop/web.2=1", "shop/web.2 restarted"]);
+        assert_eq!(ask("shop", true)[..3], ["=1", "shop/web.1=1", "shop/web.2=1"]);
     }
 
     #[test]

@@ -5,6 +5,8 @@
 //! by repeating the ordinary tasks in the list and inserting canaries between them: with 25 percent, the list
 //! begins `a b a CANARY b a b CANARY`. This module does no I/O.
 
+use wharf_model::ids::TaskId;
+
 use super::path_fault::PathFault;
 use super::view::{ClusterView, TaskEndpoint};
 
@@ -15,8 +17,8 @@ const MIN_TURNS: usize = 100;
 impl ClusterView {
     /// Returns the canaries that get requests from this node. The view lists canaries among the starting
     /// tasks, apart from the ordinary ones.
-    pub(crate) fn canaries(&self) -> impl Iterator<Item = &TaskEndpoint> {
-        self.starting_tasks.values().filter(|task| self.is_usable_canary(task))
+    pub(crate) fn canaries(&self) -> impl Iterator<Item = (&TaskId, &TaskEndpoint)> {
+        self.starting_tasks.iter().filter(|(_, task)| self.is_usable_canary(task))
     }
 
     /// Returns whether a starting task is a canary, and no network path from this node to it is broken.

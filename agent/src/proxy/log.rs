@@ -1,39 +1,40 @@
-//! Reads the end of the proxy's access log.
+//! Searches the proxy's access log.
 
 use std::fs::File;
 use std::io::Read;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-use wharf_routes::control::{LOG_FILES, MAX_LOG_BYTES, PROBLEM_FIELD};
+use wharf_proto::proxy_log::{LoggedRequest, RequestFilter};
+use wharf_proto::v1::ReadProxyLogRequest;
+use wharf_routes::control::{LOG_FILES, MAX_LOG_BYTES};
 
-/// Largest size of the result in bytes.
-const MAX_RESULT_BYTES: usize = 1 << 20;
+/// Size in bytes at which the next part of the result begins.
+const PART_BYTES: usize = 2 << 20;
 
-/// Returns the last `count` lines, oldest first, or fewer if they exceed `MAX_RESULT_BYTES`. Each line is a
-/// JSON object.
-pub(super) fn read_tail(directory: &Path, count: usize, only_problems: bool) -> Vec<u8> {
-    // The lines are collected backwards, from the current file and then from the rotated one.
-    let mut lines = Vec::new();
-    let mut size = 0;
-    for name in LOG_FILES {
-        if lines.len() >= count {
-            break;
+/// Returns the lines of the latest matching requests, oldest first, in at least one part. Each line is a JSON
+/// object.
+pub(super) fn search(directory: &Path, request: &ReadProxyLogRequest) -> Vec<Vec<u8>> {
+    let files = LOG_FILES.map(|name| read_file(&directory.join(name)).unwrap_or_default());
+    // A line without `}` and a line break at its end is incomplete.
+    let lines = files.iter().rev().flat_map(|text| text.split_inclusive('\n'));
+    let mut lines = Vec::from_iter(lines.filter(|line| line.ends_with("}\n")));
+    // Requests are logged when they end, but each line begins with the time of the start.
+    lines.sort_unstable();
+    let filter = RequestFilter::new(request);
+    let is_selected =
+        |line: &&str| serde_json::from_str::<LoggedRequest>(line).is_ok_and(|logged| filter.selects(&logged));
+    let selected = Vec::from_iter(lines.into_iter().rev().filter(is_selected).take(request.tail as usize));
+    let mut parts = Vec::new();
+    let mut part = Vec::new();
+    for line in selected.into_iter().rev() {
+        if part.len() >= PART_BYTES {
+            parts.push(std::mem::take(&mut part));
         }
-        let text = read_file(&directory.join(name)).unwrap_or_default();
-        // A line without `}` and a line break at its end is incomplete.
-        let is_selected =
-            |line: &&str| line.ends_with("}\n") && (!only_problems || line.contains(PROBLEM_FIELD));
-        let missing = count - lines.len();
-        for line in text.split_inclusive('\n').rev().filter(is_selected).take(missing) {
-            size += line.len();
-            if size > MAX_RESULT_BYTES {
-                break;
-            }
-            lines.push(line.to_owned());
-        }
+        part.extend_from_slice(line.as_bytes());
     }
-    lines.into_iter().rev().flat_map(String::into_bytes).collect()
+    parts.push(part);
+    parts
 }
 
 /// Reads a log file without trusting it. The directory belongs to the proxy, which faces the internet, so the

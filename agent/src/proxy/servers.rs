@@ -2,11 +2,11 @@
 
 use std::net::Ipv4Addr;
 
-use wharf_model::INGRESS_NETWORK;
-use wharf_routes::control::{Server, Servers};
+use wharf_model::{INGRESS_NETWORK, ids::TaskId};
+use wharf_routes::control::{Server, Servers, TaskLabel};
 use wharf_routes::table::{Reach, Table};
 
-use crate::network::view::ClusterView;
+use crate::network::view::{ClusterView, TaskEndpoint};
 
 /// Returns the healthy tasks and the canaries of the services that have routes. A canary is a task of a
 /// rollout that gets only a share of the requests.
@@ -28,13 +28,14 @@ pub(super) fn list_servers(table: &Table, view: &ClusterView, node_address: Opti
                     exposed_port: None,
                     version: versions.get(position).copied().unwrap_or(0),
                     canary: None,
+                    label: table.host_tasks.get(service).and_then(|tasks| tasks.get(position)).cloned(),
                 })
             });
             servers.insert(*service, nodes.collect());
         }
     }
-    let tasks = view.tasks.values().chain(view.canaries());
-    for task in tasks.filter(|task| !task.holds_requests && !task.holds_clients) {
+    let tasks = view.tasks.iter().chain(view.canaries());
+    for (id, task) in tasks.filter(|(_, task)| !task.holds_requests && !task.holds_clients) {
         let Some(Reach::Network(chosen_vni)) = table.services.get(&task.service.0) else { continue };
         // Until this node is in the chosen network, requests must not take another network, which may not be
         // encrypted.
@@ -54,10 +55,25 @@ pub(super) fn list_servers(table: &Table, view: &ClusterView, node_address: Opti
                 exposed_port: task.exposed_port,
                 version: task.version,
                 canary: task.canary,
+                label: create_label(table, view, *id, task),
             });
         }
     }
     servers
+}
+
+/// Returns the names of a task, or `None` until this node knows them.
+fn create_label(table: &Table, view: &ClusterView, id: TaskId, task: &TaskEndpoint) -> Option<TaskLabel> {
+    let service = view.services.get(&task.service)?;
+    let slot = match task.slot {
+        0 => table.node_names.get(&task.node.0)?.clone(),
+        number => number.to_string(),
+    };
+    Some(TaskLabel {
+        id: id.to_string(),
+        name: format!("{}/{}.{slot}", service.stack, service.name),
+        stack: table.owners.get(&task.service.0).unwrap_or(&service.stack).clone(),
+    })
 }
 
 /// Returns the address that another node has in the ingress network, if that encrypts the packets to it. A

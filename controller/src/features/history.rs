@@ -2,13 +2,11 @@
 //! leader asks the agents and merges their answers.
 //!
 //! * `api`: the gRPC service
-//! * `readable`: the stacks whose history a user may read
 //! * `reported`: recent measurements, which agents send without being asked
 //! * `usage`: the time steps of a graph, and the sum of the nodes' answers
 //! * `removed_logs`: finds the logs of removed tasks
 
 mod api;
-mod readable;
 mod removed_logs;
 mod reported;
 mod usage;

@@ -2,12 +2,14 @@
 //! dispatcher sends the routes to the proxies on the nodes.
 //!
 //! * `api`: requests of clients; `settings`: the settings as text
+//! * `access_log`: searches the requests of all nodes
 //! * `networks`: loop that adds the nodes with a proxy to the networks of routes
 //! * `renewal`: loop that gets TLS certificates, from the cluster's own CA (`authority`) or through `acme`
 //! * `addresses`: loop that maintains the A and AAAA records of routes
 //! * `dns`: clients of the DNS providers, for these records and for DNS-01 challenges
 //! * `pem`: reads and checks certificates
 
+mod access_log;
 mod acme;
 mod addresses;
 mod api;

@@ -373,8 +373,11 @@ fn create_next_reply(previous: &Data, task: &v1::AssignedTask) -> Option<Data> {
             ..Default::default()
         })),
         Data::Usage(_) => {
-            let series =
-                v1::UsageSeries { name: "shop/web".to_owned(), stack: "shop".to_owned(), points: Vec::new() };
+            let series = v1::UsageSeries {
+                name: "shop/web".to_owned(),
+                stack: "shop".to_owned(),
+                ..Default::default()
+            };
             Data::UsageHistory(v1::UsageHistory { series: vec![series], ..Default::default() })
         }
         Data::UsageHistory(_) => {

@@ -17,7 +17,7 @@ pub struct Audit {
     /// Only show entries of this user, token, admin or node
     #[arg(short, long, value_name = "NAME")]
     pub user: Option<String>,
-    /// Only show entries about this stack
+    /// Only show entries about this stack; required unless you are an admin
     #[arg(long)]
     pub stack: Option<String>,
     /// Only show entries since a time (2026-01-31T12:00:00Z) or a duration ago (10m)

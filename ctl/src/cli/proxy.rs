@@ -2,7 +2,8 @@
 
 use super::Format;
 use clap::{Args, Subcommand};
-use std::path::PathBuf;
+use std::{path::PathBuf, time::Duration};
+use wharf_proto::v1::StatusRange;
 
 #[derive(Debug, Subcommand)]
 pub enum ProxyCommand {
@@ -27,25 +28,54 @@ Examples:
   wharf proxy set --dns-provider cloudflare --dns-credentials-file token.txt"
     )]
     Set(Box<ProxySettings>),
-    /// Show the last requests
+    /// Show the last requests of your stacks, with the tasks that got them
     #[command(after_help = "\
 Examples:
   wharf proxy logs --problems
+  wharf proxy logs --since 12h --status 5xx shop
+  wharf proxy logs --slower-than 1s shop/web.2
   wharf proxy logs --node a1 -n 1000 -o json")]
-    Logs {
-        /// Only show the requests of this node
-        #[arg(long, value_name = "NAME")]
-        node: Option<String>,
-        /// Only show requests that a proxy has refused or could not pass on
-        #[arg(long)]
-        problems: bool,
-        /// Number of most recent requests to show
-        #[arg(long, short = 'n', default_value = "50", value_name = "REQUESTS", value_parser = clap::value_parser!(u32).range(1..=5000))]
-        tail: u32,
-        /// Output format
-        #[arg(short, long, default_value = "table", value_name = "FORMAT")]
-        output: super::AuditFormat,
-    },
+    Logs(Box<ProxyLogs>),
+}
+
+#[derive(Debug, Args)]
+pub struct ProxyLogs {
+    /// Only show the requests of these stacks, routes, services or tasks
+    #[arg(value_name = "NAME")]
+    pub names: Vec<String>,
+    /// Only show the requests of this node
+    #[arg(long, value_name = "NAME")]
+    pub node: Option<String>,
+    /// Only show requests that a proxy has refused or could not pass on
+    #[arg(long)]
+    pub problems: bool,
+    /// Only show requests since a time (2026-01-31T12:00:00Z) or a duration ago (10m)
+    #[arg(long, value_name = "TIME")]
+    pub since: Option<String>,
+    /// Only show requests until a time or a duration ago
+    #[arg(long, value_name = "TIME")]
+    pub until: Option<String>,
+    /// Only show requests with these statuses, such as 404,5xx
+    #[arg(long, value_name = "STATUS", value_delimiter = ',', value_parser = parse_status)]
+    pub status: Vec<StatusRange>,
+    /// Only show requests that took at least this long, such as 500ms
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    pub slower_than: Option<Duration>,
+    /// Number of most recent requests to show [default: 50, and 5000 with --since]
+    #[arg(long, short = 'n', value_name = "REQUESTS", value_parser = clap::value_parser!(u32).range(1..=5000))]
+    pub tail: Option<u32>,
+    /// Output format
+    #[arg(short, long, default_value = "table", value_name = "FORMAT")]
+    pub output: super::AuditFormat,
+}
+
+/// Parses a status such as `404`, or a class such as `5xx`.
+fn parse_status(text: &str) -> anyhow::Result<StatusRange> {
+    match (text.strip_suffix("xx").map(str::parse::<u32>), text.parse::<u32>()) {
+        (Some(Ok(class @ 1..=9)), _) => Ok(StatusRange { first: class * 100, last: class * 100 + 99 }),
+        (_, Ok(status @ (0 | 100..=999))) => Ok(StatusRange { first: status, last: status }),
+        _ => anyhow::bail!("give a status such as 404, or a class such as 5xx"),
+    }
 }
 
 #[derive(Debug, Args)]

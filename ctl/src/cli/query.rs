@@ -206,6 +206,9 @@ pub struct Events {
     /// Number of most recent events to show [default: 30 in a table without --since, otherwise all]
     #[arg(long, short = 'n', value_name = "EVENTS")]
     pub tail: Option<usize>,
+    /// Only show events with these actions, such as failed,out-of-memory
+    #[arg(long, value_name = "ACTION", value_delimiter = ',')]
+    pub action: Vec<String>,
     /// Only show events of this stack
     #[arg(long)]
     pub stack: Option<String>,

@@ -558,6 +558,9 @@ pub struct Stats {
     /// Show the history of routes; the arguments are their names or stacks
     #[arg(long, requires = "since")]
     pub routes: bool,
+    /// Split the history of services or routes by replica
+    #[arg(long, requires = "since", conflicts_with = "nodes")]
+    pub replicas: bool,
     /// Output format; without --since, json prints a line per task and second, yaml a document, others a
     /// table
     #[arg(short, long, default_value = "table", value_name = "FORMAT")]

@@ -7,7 +7,7 @@ mod tests;
 use super::{
     Table,
     fit::{DEFAULT_WIDTH, Grid, find_terminal_width, fit_table},
-    time::{format_age, format_distance, format_due, format_timestamp},
+    time::{format_age, format_distance, format_due, format_exact_time},
 };
 use wharf_image::{ImageName, parse_shared_name};
 use wharf_proto::{
@@ -83,7 +83,7 @@ pub fn format_value(value: Value) -> String {
         Value::Services(names) => names.join(","),
         Value::Size(bytes) => format_bytes(bytes),
         Value::Age(millis) => format_age(millis),
-        Value::Time(millis) => format_timestamp(millis),
+        Value::Time(millis) => format_exact_time(millis),
         Value::Distance(millis) => format_distance(millis),
         Value::Due(millis) => format_due(millis),
         Value::Joined(values) => values.into_iter().map(format_value).collect(),

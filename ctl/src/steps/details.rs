@@ -12,7 +12,9 @@ use crate::{
     names::{self, ResolvedName},
     output::{
         Ink, Style, advise_wharf, clean_lines, describe_schedule, find_advice_context, fit_rows, fit_table,
-        format_value, object_table, run_table, service_image, time::format_timestamp, use_colours,
+        format_value, object_table, run_table, service_image,
+        time::{format_exact_time, format_timestamp},
+        use_colours,
     },
     steps::{events::concerns, lists::full_name},
 };
@@ -102,7 +104,7 @@ fn format_recent_events(events: &[Event], name: &str) -> String {
         return String::new();
     }
     let rows = found.iter().skip(found.len().saturating_sub(MAX_EVENTS)).map(|event| {
-        vec![format_timestamp(event.at), event.name.clone(), event.action.clone(), event.message.clone()]
+        vec![format_exact_time(event.at), event.name.clone(), event.action.clone(), event.message.clone()]
     });
     let table = fit_table(vec!["TIME", "NAME", "ACTION", "MESSAGE"], rows.collect());
     format!("\nRecent events:\n{}", table.render())

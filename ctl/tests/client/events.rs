@@ -3,7 +3,7 @@
 use crate::support::{Cluster, event};
 
 #[test]
-fn events_are_filtered_by_time_count_and_name() {
+fn events_are_filtered_by_time_count_name_and_action() {
     let cluster = Cluster::start(1);
     // The numbers are the sequence number of an event, and its time in seconds after the start of 1970.
     cluster.script.set_objects(vec![
@@ -22,6 +22,7 @@ fn events_are_filtered_by_time_count_and_name() {
     assert_eq!(numbers(&["--tail", "1"]), ["4"]);
     assert_eq!(numbers(&["--since", "1970-01-01T00:00:20Z", "-n", "1", "shop"]), ["3"]);
     assert_eq!(numbers(&["web"]), ["1", "3"]);
+    assert_eq!(numbers(&["--action", "failed,down"]), ["2", "4"]);
     cluster.run(&["events", "--since", "yesterday"]).expect_failure(2, &["yesterday"]);
 
     let mut followed = cluster.background(&["events", "-f", "-o", "name", "--tail", "1", "web"]);

@@ -139,7 +139,7 @@ pub fn find_access_rule(path: &str) -> AccessRule {
             handler: Handler::ThisController,
         },
         ("wharf.v1.AuditApi", "ReadAudit") => {
-            AccessRule { callers: Callers::Admins, handler: Handler::ThisController }
+            AccessRule { callers: Callers::Users, handler: Handler::ThisController }
         }
         ("grpc.reflection.v1.ServerReflection" | "grpc.reflection.v1alpha.ServerReflection", _) => {
             AccessRule { callers: Callers::Users, handler: Handler::ThisController }
@@ -205,7 +205,7 @@ pub fn find_access_rule(path: &str) -> AccessRule {
             handler: Handler::ThisController,
         },
         ("wharf.v1.SourceApi", _) => AccessRule { callers: Callers::Users, handler: Handler::Leader },
-        ("wharf.v1.ProxyApi", "ListRoutes" | "ListSiteCertificates") => {
+        ("wharf.v1.ProxyApi", "ListRoutes" | "ListSiteCertificates" | "ReadProxyLog") => {
             AccessRule { callers: Callers::Users, handler: Handler::Leader }
         }
         _ => AccessRule { callers: Callers::Admins, handler: Handler::Leader },

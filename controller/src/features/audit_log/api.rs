@@ -1,4 +1,4 @@
-//! gRPC service of the audit log: admins read and follow its entries and set the log server, and followers
+//! gRPC service of the audit log: users read and follow its entries, admins set the log server, and followers
 //! send their entries to the leader.
 
 use std::{sync::Arc, time::Duration};
@@ -12,7 +12,7 @@ use super::{
     delivery::{ENCRYPTION_CONTEXT, check_settings},
 };
 use crate::{
-    access::{Call, write},
+    access::{Call, readable::list_readable_stacks, refuse, write},
     base::clock,
     core::Core,
 };
@@ -23,7 +23,11 @@ use wharf_proto::v1::{
     ReadAuditRequest, SetAuditServerRequest, WriteResponse,
     audit_api_server::{AuditApi, AuditApiServer},
 };
-use wharf_replicated::{command::Command, state::State};
+use wharf_replicated::{
+    access::{Action, Rights, hide_foreign_names},
+    command::Command,
+    state::State,
+};
 use wharf_units::to_utc;
 
 /// Largest number of entries in a message. The largest entries then still fit into one.
@@ -72,16 +76,36 @@ fn is_selected(request: &ReadAuditRequest, AuditRecord { at, entry, .. }: &Audit
         && request.until.is_none_or(|until| at.0 <= until)
 }
 
+/// Removes what only admins see from an entry.
+fn restrict(state: &State, rights: &Rights, entry: AuditEntry) -> AuditEntry {
+    if rights.is_admin() {
+        return entry;
+    }
+    AuditEntry {
+        address: String::new(),
+        object: hide_foreign_names(state, rights, &entry.object),
+        detail: hide_foreign_names(state, rights, &entry.detail),
+        ..entry
+    }
+}
+
 /// Returns the selected entries, split into messages. There is always at least one message, and the last
 /// message has the position from which the client continues.
-fn select_entries(state: &State, request: &ReadAuditRequest) -> Vec<AuditEntries> {
-    let newest_first =
-        state.audit_records_after(request.after).rev().filter(|record| is_selected(request, record));
+fn select_entries(state: &State, rights: &Rights, request: &ReadAuditRequest) -> Vec<AuditEntries> {
+    let readable = list_readable_stacks(state, rights, Action::Logs);
+    // An entry about several stacks names objects of each of them.
+    let is_readable =
+        |record: &AuditRecord| record.entry.stack.split(',').all(|stack| readable.allows(stack, record.at.0));
+    let newest_first = state.audit_records_after(request.after).rev();
+    let newest_first = newest_first.filter(|record| is_selected(request, record) && is_readable(record));
     let mut records: Vec<_> =
         newest_first.take(request.tail.map_or(usize::MAX, |tail| tail as usize)).collect();
     records.reverse();
     let create_message = |records: &[Arc<AuditRecord>]| AuditEntries {
-        entries: records.iter().map(|record| convert_record(state, record)).collect(),
+        entries: records
+            .iter()
+            .map(|record| restrict(state, rights, convert_record(state, record)))
+            .collect(),
         position: records.last().map_or(0, |last| last.sequence),
     };
     let mut messages: Vec<_> = records.chunks(ENTRIES_PER_MESSAGE).map(create_message).collect();
@@ -95,11 +119,12 @@ fn select_entries(state: &State, request: &ReadAuditRequest) -> Vec<AuditEntries
 /// Sends stored entries, and then new ones if the client follows.
 async fn send_entries(
     core: &Core,
+    rights: &Rights,
     mut request: ReadAuditRequest,
     client: &mpsc::Sender<Result<AuditEntries, Status>>,
 ) {
     loop {
-        let messages = select_entries(&core.published.state(), &request);
+        let messages = select_entries(&core.published.state(), rights, &request);
         for message in messages {
             request.after = message.position;
             if client.send(Ok(message)).await.is_err() {
@@ -135,10 +160,19 @@ impl AuditApi for AuditService {
         &self,
         request: Request<ReadAuditRequest>,
     ) -> Result<Response<Self::ReadAuditStream>, Status> {
+        let rights = Call::from_request(&self.core, &request)?.rights().clone();
+        match request.get_ref().stack.as_str() {
+            "" if !rights.is_admin() => {
+                return Err(Status::permission_denied(
+                    "only an admin may read the whole audit log; for a stack of yours: wharf audit --stack STACK",
+                ));
+            }
+            stack => rights.check(Action::Logs, stack).map_err(refuse)?,
+        }
         self.core.read_latest().await?;
         let (client, stream) = mpsc::channel(2);
         let core = self.core.clone();
-        tokio::spawn(async move { send_entries(&core, request.into_inner(), &client).await });
+        tokio::spawn(async move { send_entries(&core, &rights, request.into_inner(), &client).await });
         Ok(Response::new(ReceiverStream::new(stream)))
     }
 

@@ -7,11 +7,10 @@ use tonic::{Request, Response, Status};
 
 use super::{
     Reported, list_removed_logs,
-    readable::list_readable_stacks,
     usage::{UsageSum, choose_steps},
 };
 use crate::{
-    access::{Call, refuse},
+    access::{Call, readable::list_readable_stacks, refuse},
     base::clock,
     core::Core,
     leader::{

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tonic::Status;
 
-use super::{Reported, readable::list_readable_stacks};
+use super::Reported;
+use crate::access::readable::list_readable_stacks;
 use crate::leader::{agent_queries::ask_agents, dispatcher::Sessions};
 use wharf_model::ids::{NodeId, TaskId};
 use wharf_proto::v1::{RemovedLog, RemovedLogs, RemovedLogsRequest, open_stream::What, stream_data::Data};

@@ -35,14 +35,21 @@ pub(super) fn choose_steps(request: &UsageRequest, now: u64) -> Option<UsageQuer
     // Widen the period to whole steps. With a step of 10 minutes, 12:03 to 12:27 becomes 12:00 to 12:30.
     let since = since / step * step;
     let until = (until / step + 1) * step;
-    Some(UsageQuery { kind: request.kind, since, until, step, ..UsageQuery::default() })
+    Some(UsageQuery {
+        kind: request.kind,
+        by_replica: request.by_replica,
+        since,
+        until,
+        step,
+        ..UsageQuery::default()
+    })
 }
 
 /// Sum of the answers so far.
 #[derive(Default)]
 pub(super) struct UsageSum {
-    /// The points of each series by their time. A series is identified by its name and stack.
-    series: BTreeMap<(String, String), BTreeMap<u64, UsagePoint>>,
+    /// The points of each series by their time. A series is identified by its name, stack and replica.
+    series: BTreeMap<(String, String, String), BTreeMap<u64, UsagePoint>>,
     /// Counts by time, kind and service.
     marks: BTreeMap<(u64, String, String), u64>,
     is_truncated: bool,
@@ -54,7 +61,7 @@ impl UsageSum {
         let is_in_range = |at: u64| (query.since..query.until).contains(&at);
         self.is_truncated |= part.truncated;
         for series in part.series {
-            let sums = self.series.entry((series.name, series.stack)).or_default();
+            let sums = self.series.entry((series.name, series.stack, series.replica)).or_default();
             for point in series.points.iter().filter(|point| is_in_range(point.at)) {
                 let at = point.at / query.step * query.step;
                 sums.entry(at).or_insert(UsagePoint { at, ..UsagePoint::default() }).add(point);
@@ -78,9 +85,10 @@ impl UsageSum {
     }
 
     pub(super) fn finish(self, query: &UsageQuery, missing_nodes: Vec<MissingNode>) -> UsageHistory {
-        let series = self.series.into_iter().map(|((name, stack), points)| UsageSeries {
+        let series = self.series.into_iter().map(|((name, stack, replica), points)| UsageSeries {
             name,
             stack,
+            replica,
             points: points.into_values().collect(),
         });
         let marks =

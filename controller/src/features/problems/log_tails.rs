@@ -10,7 +10,7 @@ use crate::{
     leader::{agent_queries::ask_agents, dispatcher::Sessions},
 };
 use wharf_model::{
-    KnownSecrets, RollbackCause,
+    KnownSecrets, NodeState, RollbackCause,
     ids::{NodeId, TaskId},
 };
 use wharf_problems::{Kind, ProblemList, TypedProblem, find_logged_task};
@@ -128,17 +128,45 @@ impl LogTails {
     }
 }
 
+/// Withdraws the advice to read the log of a task whose node is down or removed, and says where that log is.
+pub(super) fn withdraw_lost_logs(list: &mut ProblemList, state: &State) {
+    for problem in &mut list.problems {
+        withdraw_lost_log(problem, state);
+    }
+}
+
+fn withdraw_lost_log(problem: &mut Problem, state: &State) {
+    let Some(task) = find_logged_task(problem).map(str::to_owned) else { return };
+    let Some(node) = task.parse().ok().and_then(|id| find_task_node(state, problem, id)) else { return };
+    let note = match state.node(node) {
+        Some(node) if node.status.state != NodeState::Down => return,
+        Some(node) => format!("The task's log cannot be read while {} is down.", node.name),
+        None => "The task's log went with its node.".to_owned(),
+    };
+    problem.remedies.retain(|remedy| remedy.task != task);
+    let separator = if problem.reason.ends_with('.') { " " } else { ". " };
+    problem.reason =
+        if problem.reason.is_empty() { note } else { format!("{}{separator}{note}", problem.reason) };
+}
+
 /// Returns the task whose log explains a problem, and its node. Returns `None` for a task that still runs,
 /// because its cached lines would be outdated at once.
 fn find_ended_task(state: &State, problem: &Problem) -> Option<(TaskId, NodeId)> {
     let id = find_logged_task(problem)?.parse().ok()?;
+    if state.task(id).is_some_and(|task| !task.is_final()) {
+        return None;
+    }
+    Some((id, find_task_node(state, problem, id)?))
+}
+
+fn find_task_node(state: &State, problem: &Problem, id: TaskId) -> Option<NodeId> {
     if let Some(task) = state.task(id) {
-        return if task.is_final() { Some((id, task.node?)) } else { None };
+        return task.node;
     }
     // A rollback may have removed the failed task, such as the task of a migration. The rollout remembers its
     // node.
     state.services_of(&problem.stack).find_map(|service| match service.rollout.as_ref()?.cause {
-        Some(RollbackCause::Task(task, node)) if task == id => Some((id, node)),
+        Some(RollbackCause::Task(task, node)) if task == id => Some(node),
         _ => None,
     })
 }
@@ -167,4 +195,34 @@ async fn read_lines(
     ask_agents(&sessions, &state, vec![node], &question, &mut add_line).await;
     lines.retain(|line| !line.is_empty());
     lines.split_off(lines.len().saturating_sub(MAX_LINES))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_log_of_a_task_on_a_lost_node_is_not_offered() {
+        use crate::base::test_commands::{apply_shop, create_task, execute};
+        use wharf_model::{NodeDescription, ServiceSpec, Slot};
+        use wharf_replicated::command::Command;
+
+        let mut state = State::default();
+        execute(&mut state, Command::RegisterNode { description: NodeDescription::default() });
+        let node = state.nodes().next().unwrap().id;
+        let set = |to| Command::SetNodeStates { nodes: vec![(node, to, String::new())] };
+        execute(&mut state, set(NodeState::Ready));
+        execute(&mut state, apply_shop([("web", ServiceSpec::default())]));
+        let service = state.services().next().unwrap().id;
+        execute(&mut state, create_task(service, Slot::Replica(1)));
+        let task = state.tasks_of(service).next().unwrap().id;
+        execute(&mut state, Command::PlaceTasks { placements: vec![(task, node)] });
+        let remedies = vec![wharf_problems::offer_log(&task.to_string())];
+        let mut problem = Problem { remedies, ..Problem::default() };
+        withdraw_lost_log(&mut problem, &state);
+        assert_eq!(problem.remedies.len(), 1);
+        execute(&mut state, set(NodeState::Down));
+        withdraw_lost_log(&mut problem, &state);
+        assert!(problem.remedies.is_empty() && problem.reason.ends_with("is down."), "{problem:?}");
+    }
 }

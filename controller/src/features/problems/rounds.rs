@@ -14,7 +14,7 @@ use tokio::{
 use super::{
     ProblemList, PublishedProblems,
     examiner::{Examiner, Facts, Measurements},
-    log_tails::LogTails,
+    log_tails::{LogTails, withdraw_lost_logs},
     node_loss::{self, LossRisks},
     registries::{self, RegistryOutages},
     timing::update_timing,
@@ -118,13 +118,14 @@ pub(crate) async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> Result<(), 
             published.0.past.lock().observe(&latest_list, core.proposer.now());
         }
         let has_new_lines = tails.update(&latest_list, &state, &sessions, &core.vault);
-        drop(state);
         if is_new || has_new_lines {
-            let list = tails.add_lines(&latest_list);
+            let mut list = tails.add_lines(&latest_list);
+            withdraw_lost_logs(&mut list, &state);
             if published.0.list.borrow().as_deref() != Some(&list) {
                 published.0.list.send_replace(Some(Arc::new(list)));
             }
         }
+        drop(state);
         for reader in readers {
             // This fails if the reader has given up.
             let _ = reader.send(());

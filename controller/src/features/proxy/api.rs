@@ -1,41 +1,30 @@
 //! gRPC service of the reverse proxy: routes, their TLS certificates (*site certificates*), and the proxies'
 //! settings and access logs. The leader handles all calls.
 //!
-//! All users may list routes and certificates. The other methods are only for admins, which
-//! `access::gate::rules` enforces before they are called.
+//! All users may list routes and certificates, and read the requests of their stacks. The other methods are
+//! only for admins, which `access::gate::rules` enforces before they are called.
 
 use std::sync::Arc;
 
 use tonic::{Request, Response, Status};
 
-use super::{RecordLock, pem::check_pair, renewal::store, settings};
+use super::{RecordLock, access_log, pem::check_pair, renewal::store, settings};
 use crate::{
     access::{Call, refuse, views::listings, write},
     core::{Core, vault::ProxySecret},
-    leader::{
-        agent_queries::ask_agents,
-        dispatcher::{Dispatcher, Sessions},
-    },
+    leader::dispatcher::{Dispatcher, Sessions},
 };
-use wharf_leader::routing::{Routing, runs_proxy};
-use wharf_model::{
-    Issuer, ProxyRecord, SiteCertificate,
-    ids::{NodeId, Timestamp},
-};
-use wharf_proto::missing_error;
+use wharf_leader::routing::Routing;
+use wharf_model::{Issuer, ProxyRecord, SiteCertificate, ids::Timestamp};
 use wharf_proto::v1::{
     AddSiteCertificateRequest, GetProxyRequest, ListRoutesRequest, ListSiteCertificatesRequest,
     ProxyDescription, ProxyLog, ReadProxyLogRequest, Routes, SetProxyRequest, SiteCertificateRequest,
-    SiteCertificates, WriteResponse, open_stream,
+    SiteCertificates, WriteResponse,
     proxy_api_server::{ProxyApi, ProxyApiServer},
-    stream_data::Data,
 };
 use wharf_replicated::{access::Action, command::Command, state::State};
 use wharf_routes::host::parse_host;
 use wharf_units::format_utc;
-
-/// Largest number of lines from all nodes together.
-const MAX_LOG_LINES: u32 = 5000;
 
 /// Handles requests about routes.
 pub(crate) struct ProxyService {
@@ -197,39 +186,14 @@ impl ProxyApi for ProxyService {
         .map(Response::new)
     }
 
-    /// Returns the last lines of the access log of one node, or of all nodes that run a proxy.
     async fn read_proxy_log(
         &self,
         request: Request<ReadProxyLogRequest>,
     ) -> Result<Response<ProxyLog>, Status> {
-        let mut request = request.into_inner();
+        let rights = Call::from_request(&self.core, &request)?.rights().clone();
+        rights.check_anywhere(Action::Logs).map_err(refuse)?;
         let state = self.core.published.state();
         let sessions = self.find_sessions()?;
-        let is_for_all = request.node.is_empty();
-        // A node that responds is asked even without a proxy, because it may have run one earlier.
-        let nodes = state.nodes().filter(|node| {
-            if is_for_all {
-                sessions.is_responding(node.id) || runs_proxy(&state, node)
-            } else {
-                node.name == request.node
-            }
-        });
-        let nodes: Vec<NodeId> = nodes.map(|node| node.id).collect();
-        if nodes.is_empty() && !is_for_all {
-            return Err(missing_error("node", format!("{:.80}", request.node)));
-        }
-        // Each node gets an equal share of `MAX_LOG_LINES`, and at least one line.
-        let node_count = u32::try_from(nodes.len()).unwrap_or(u32::MAX).clamp(1, MAX_LOG_LINES);
-        request.tail = request.tail.min(MAX_LOG_LINES / node_count);
-        let mut log = ProxyLog::default();
-        let mut add_answer = |node: NodeId, answer: Data| {
-            if let Data::Bytes(lines) = answer {
-                log.nodes.insert(state.node_name(node), String::from_utf8_lossy(&lines).into_owned());
-            }
-        };
-        let question = open_stream::What::ProxyLog(request);
-        let coverage = ask_agents(&sessions, &state, nodes, &question, &mut add_answer).await;
-        log.missing_nodes = coverage.require_answer("requests")?;
-        Ok(Response::new(log))
+        access_log::search(&sessions, &state, &rights, request.into_inner()).await.map(Response::new)
     }
 }

@@ -104,6 +104,7 @@ pub async fn remove(
     if let Some(node) = node {
         check_containers(client, node).await.map_err(|failure| refuse(failure.message))?;
         print_sentence(&format!("node {}: drain and remove", node.name))?;
+        print_sentence(&wharf_proto::history::describe_lost_history(&node.name))?;
         crate::operations::trust::warn_of_loss(&members.nodes, &node.name);
         cluster_steps.print_drain_plan(&create_drain(client, node, args)).await?;
         losses = list_obstacles(cluster_steps, client, node, args.volumes, /* prints_spares */ true).await?;

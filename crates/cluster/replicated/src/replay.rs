@@ -13,6 +13,7 @@
 //! * `stop_labels`: stops that are part of a spec
 //! * `points`: plans of restore points
 //! * `authors`, `wording`: stored authors, and texts of stored refusals
+//! * `records`: the history of events, and the audit log
 //! * `recovery`: the restore of a cluster
 
 pub(crate) mod acceptance;
@@ -27,6 +28,7 @@ mod joint_rollback;
 pub(crate) mod placements;
 pub(crate) mod points;
 pub(crate) mod port_numbers;
+pub(crate) mod records;
 pub(crate) mod recovery;
 pub(crate) mod reverts;
 pub(crate) mod rollbacks;

@@ -272,7 +272,8 @@ impl State {
             Err(rejected) => (Err(rejected), Vec::new()),
         };
         if let Some(entry) = &envelope.audit {
-            self.audit.push_outcome(self.now, entry, &outcome);
+            let completed = self.name_releases(entry, &events);
+            self.audit.push_outcome(self.now, &completed, &outcome);
             releases::record_author(self, &events, &entry.user);
         }
         if let Some(request) = envelope.request {

@@ -13,6 +13,8 @@ use crate::table::Table;
 
 /// Upper limits of the buckets for the duration of requests, in seconds. They are the same as in Traefik.
 pub const DURATION_BUCKETS: [f64; 4] = [0.1, 0.3, 1.2, 5.0];
+/// Index of the bucket beyond which a request is slow.
+pub const SLOW_BUCKET: usize = 2;
 /// Latency thresholds in milliseconds, by which canaries are compared with the old version. Each is about 1.4
 /// times the one before.
 pub const ANSWER_TIMES: [u64; 16] =
@@ -89,7 +91,7 @@ impl Entrance {
 pub type Servers = BTreeMap<u64, Vec<Server>>;
 
 /// Task that gets requests.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Server {
     /// Its address.
     pub address: Ipv4Addr,
@@ -103,6 +105,20 @@ pub struct Server {
     /// Set for a canary. Proxies of earlier versions would take it for an ordinary task.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub canary: Option<CanaryShare>,
+    /// Its names, if the agent knows them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub label: Option<TaskLabel>,
+}
+
+/// Names of a task, for the access log and the history of routes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TaskLabel {
+    /// Id of the task.
+    pub id: String,
+    /// Name of its replica, such as `shop/web.3`.
+    pub name: String,
+    /// Stack whose roles apply to it.
+    pub stack: String,
 }
 
 /// Part of a service's requests that its canaries get together.
@@ -241,6 +257,52 @@ pub struct RouteCounters {
     /// Reason why the proxy could not pass the last failed request to a task; empty if it could.
     #[serde(default)]
     pub last_problem: String,
+    /// Parts of the requests that went to each replica, by its name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub replicas: BTreeMap<String, RequestSums>,
+}
+
+/// Sums for requests of all kinds, as the history shows them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RequestSums {
+    /// Number of requests.
+    pub requests: u64,
+    /// Number of responses with a status of 500 or more.
+    pub errors: u64,
+    /// Number of the requests that count for `micros` and `slow`.
+    pub timed: u64,
+    /// Their duration in microseconds.
+    pub micros: u64,
+    /// Number of those beyond [`SLOW_BUCKET`].
+    pub slow: u64,
+}
+
+impl RequestSums {
+    /// Returns the sums for requests of one kind.
+    #[must_use]
+    pub fn of_kind(kind: &RequestKind, counts: &RequestCounts) -> Self {
+        let errors = if kind.code >= 500 { counts.count } else { 0 };
+        let untimed = RequestSums { requests: counts.count, errors, ..RequestSums::default() };
+        // WebSockets and event streams are not timed, because they last as long as their clients like.
+        if matches!(&*kind.protocol, "websocket" | "sse") {
+            return untimed;
+        }
+        RequestSums {
+            timed: counts.count,
+            micros: (counts.seconds * 1e6) as u64,
+            slow: counts.count.saturating_sub(counts.buckets[SLOW_BUCKET]),
+            ..untimed
+        }
+    }
+
+    /// Adds other requests.
+    pub fn add(&mut self, other: &RequestSums) {
+        self.requests = self.requests.saturating_add(other.requests);
+        self.errors = self.errors.saturating_add(other.errors);
+        self.timed = self.timed.saturating_add(other.timed);
+        self.micros = self.micros.saturating_add(other.micros);
+        self.slow = self.slow.saturating_add(other.slow);
+    }
 }
 
 /// Status in nginx's and Traefik's logs for a client that has left before its response.

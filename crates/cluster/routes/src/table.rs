@@ -9,7 +9,7 @@ use std::{
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-use crate::{rule::Rule, step::Step, tls::Handshakes};
+use crate::{control::TaskLabel, rule::Rule, step::Step, tls::Handshakes};
 
 /// Stack of the console's route. No stack of a user can have this name.
 pub const CONSOLE_STACK: &str = "_wharf";
@@ -30,6 +30,15 @@ pub struct Table {
     /// service's id. Agents of feature level 9 expect it here.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub host_versions: BTreeMap<u64, Vec<u64>>,
+    /// Task at each address of a [`Reach::Nodes`], in the same order, by the service's id.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub host_tasks: BTreeMap<u64, Vec<TaskLabel>>,
+    /// Names of the nodes with tasks of a global service, by their ids. Such a task is named after its node.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub node_names: BTreeMap<u64, String>,
+    /// Stack whose roles apply to a service, by the service's id, unless the service's name contains it.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub owners: BTreeMap<u64, String>,
     /// Addresses of a [`Reach::Nodes`] whose nodes also take the requests at their address in the network
     /// `ingress`.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]

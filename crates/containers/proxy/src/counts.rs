@@ -10,18 +10,26 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use wharf_routes::control::{RequestCounts, RequestKind, RouteCounters};
+use wharf_routes::control::{RequestCounts, RequestKind, RequestSums, RouteCounters};
 
 /// Largest number of stacks that keep their own counters although they no longer have routes.
 const MAX_FORMER_STACKS: usize = 1000;
+/// Largest number of replicas that a route counts separately in a thread. Containers with random names would
+/// otherwise fill the memory.
+const MAX_REPLICAS: usize = 1000;
 
 /// Counts for the requests of a route.
 pub(crate) struct RouteCounts {
-    by_thread: Box<[Mutex<CountsByKind>]>,
+    by_thread: Box<[Mutex<Counts>]>,
     last_problem: Mutex<String>,
 }
 
-type CountsByKind = Vec<(RequestKind, RequestCounts)>;
+#[derive(Default)]
+struct Counts {
+    by_kind: Vec<(RequestKind, RequestCounts)>,
+    /// Lacks the requests that went to no task.
+    by_replica: BTreeMap<String, RequestSums>,
+}
 
 impl RouteCounts {
     fn new(threads: usize) -> Self {
@@ -40,22 +48,41 @@ impl RouteCounts {
         }
     }
 
-    pub(crate) fn add(&self, thread: usize, kind: RequestKind, request: &RequestCounts) {
+    pub(crate) fn add(
+        &self,
+        thread: usize,
+        kind: RequestKind,
+        request: &RequestCounts,
+        replica: Option<&str>,
+    ) {
         let mut counts = self.by_thread[thread].lock();
-        match counts.iter_mut().find(|(known, _)| *known == kind) {
+        if let Some(replica) = replica {
+            let sums = RequestSums::of_kind(&kind, request);
+            if let Some(known) = counts.by_replica.get_mut(replica) {
+                known.add(&sums);
+            } else if counts.by_replica.len() < MAX_REPLICAS {
+                counts.by_replica.insert(replica.to_owned(), sums);
+            }
+        }
+        match counts.by_kind.iter_mut().find(|(known, _)| *known == kind) {
             Some((_, sum)) => sum.add(request),
-            None => counts.push((kind, *request)),
+            None => counts.by_kind.push((kind, *request)),
         }
     }
 
-    fn read(&self) -> CountsByKind {
-        let mut sums: BTreeMap<RequestKind, RequestCounts> = BTreeMap::new();
+    fn read(&self) -> Counts {
+        let mut by_kind: BTreeMap<RequestKind, RequestCounts> = BTreeMap::new();
+        let mut by_replica: BTreeMap<String, RequestSums> = BTreeMap::new();
         for thread in &self.by_thread {
-            for (kind, counts) in thread.lock().iter() {
-                sums.entry(kind.clone()).or_default().add(counts);
+            let thread = thread.lock();
+            for (kind, counts) in &thread.by_kind {
+                by_kind.entry(kind.clone()).or_default().add(counts);
+            }
+            for (replica, sums) in &thread.by_replica {
+                by_replica.entry(replica.clone()).or_default().add(sums);
             }
         }
-        sums.into_iter().collect()
+        Counts { by_kind: by_kind.into_iter().collect(), by_replica }
     }
 }
 
@@ -126,22 +153,24 @@ impl CountsByRoute {
         }
         // The counts of all threads are added up when they are read, so the merged counts go to thread 0.
         for (names, kept) in merges {
-            for (kind, counts) in self.counts.remove(&names).map(|old| old.read()).unwrap_or_default() {
-                self.open(kept.clone()).add(0, kind, &counts);
+            for (kind, counts) in self.counts.remove(&names).map(|old| old.read().by_kind).unwrap_or_default()
+            {
+                self.open(kept.clone()).add(0, kind, &counts, /* replica */ None);
             }
         }
     }
 
     pub(crate) fn read(&self) -> Vec<RouteCounters> {
         let all = self.counts.iter().map(|(names, counts)| (names, counts, counts.read()));
-        all.filter(|(.., requests)| !requests.is_empty())
-            .map(|(names, counts, requests)| {
+        all.filter(|(.., sums)| !sums.by_kind.is_empty())
+            .map(|(names, counts, sums)| {
                 let [stack, route, backend] = names.clone();
                 RouteCounters {
                     stack,
                     route,
                     backend,
-                    requests,
+                    requests: sums.by_kind,
+                    replicas: sums.by_replica,
                     last_problem: counts.last_problem.lock().clone(),
                 }
             })

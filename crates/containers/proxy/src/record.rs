@@ -10,7 +10,9 @@ use std::{
 
 use http::{HeaderValue, Method, StatusCode, Uri, Version, header, request::Parts};
 use wharf_routes::{
-    control::{CLIENT_LEFT, DURATION_BUCKETS, Entrance, PROBLEM_FIELD, RequestCounts, RequestKind},
+    control::{
+        CLIENT_LEFT, DURATION_BUCKETS, Entrance, PROBLEM_FIELD, RequestCounts, RequestKind, TaskLabel,
+    },
     table::AccessLog,
 };
 use wharf_units::to_utc;
@@ -125,13 +127,24 @@ impl Record {
         }
     }
 
+    /// Keeps the request out of the access log. It still counts in the metrics.
+    pub(crate) fn omit_from_log(&mut self) {
+        self.access_log = AccessLog::Off;
+    }
+
     pub(crate) fn is_grpc(&self) -> bool {
         self.protocol == "grpc"
     }
 
     /// Writes a line of JSON with the names that Traefik's access log has. The query is left out, because it
     /// may have secrets.
-    fn write_line(&self, line: &mut Vec<u8>, duration: Duration, request_bytes: u64) -> io::Result<()> {
+    fn write_line(
+        &self,
+        line: &mut Vec<u8>,
+        duration: Duration,
+        request_bytes: u64,
+        task: Option<&TaskLabel>,
+    ) -> io::Result<()> {
         let add_text = |line: &mut Vec<u8>, start: &str, text: &str| {
             line.extend_from_slice(start.as_bytes());
             serde_json::to_writer(line, text)
@@ -170,6 +183,10 @@ impl Record {
         }
         if let Some(server) = &self.server {
             add_text(line, r#","ServiceAddr":"#, &server.address_text)?;
+        }
+        if let Some(task) = task {
+            add_text(line, r#","Task":"#, &task.name)?;
+            add_text(line, r#","TaskID":"#, &task.id)?;
         }
         if let Some(problem) = &self.problem {
             add_text(line, PROBLEM_FIELD, problem)?;
@@ -242,10 +259,15 @@ impl Drop for Record {
         let buckets = DURATION_BUCKETS.map(|limit| u64::from(seconds <= limit));
         let counts =
             RequestCounts { count: 1, seconds, buckets, request_bytes, response_bytes: self.response_bytes };
+        // The readers of a route may not learn the names of another stack's tasks.
+        let label = self.server.as_ref().map(|server| server.label.read());
+        let task = label.as_deref().and_then(Option::as_ref);
+        let task = task.filter(|task| self.route.as_ref().is_some_and(|route| route.stack == task.stack));
         self.route.as_ref().map_or(&slot.proxy.unrouted, |route| &route.counts).add(
             slot.worker.index,
             kind,
             &counts,
+            task.map(|task| task.name.as_str()),
         );
         if self.status.is_server_error()
             && let Some(route) = &self.route
@@ -258,7 +280,7 @@ impl Drop for Record {
             let mut log = slot.worker.log.lock();
             if log.len() < MAX_PENDING_BYTES {
                 // Writing to memory cannot fail.
-                let _ = self.write_line(&mut log, duration, request_bytes);
+                let _ = self.write_line(&mut log, duration, request_bytes, task);
             }
         }
     }

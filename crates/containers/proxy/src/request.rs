@@ -115,6 +115,8 @@ async fn answer(
         return Ok(create_response(StatusCode::OK, "text/plain", text));
     }
     if head.uri.path() == HEALTH_PATH {
+        // Balancers ask every few seconds, which would push the visitors' requests out of the log.
+        record.omit_from_log();
         let outdated = proxy.pools.lock().are_outdated().then_some("no agent, and tasks are gone");
         return Ok(pages::report_health(routes.find_unhealthy_reason().or(outdated)));
     }

@@ -1,19 +1,17 @@
 //! `wharf proxy`: the settings and the access log of the proxies. These are the HTTP reverse proxies on the
 //! nodes, which route requests to services by host name.
 
+mod logs;
+
 use crate::{
-    cli::{AuditFormat, Format, ProxyCommand, ProxySettings},
+    cli::{Format, ProxyCommand, ProxySettings},
     client::{Client, request_id},
     failure::Result,
-    output::{Table, print_json_line, print_line, print_value},
+    output::{Table, print_line, print_value},
     steps::routes::fetch_proxy,
     stored_files::read_text,
 };
-use serde_json::Value;
-use wharf_proto::missing_nodes::describe_missing_nodes;
-use wharf_proto::v1::{
-    DnsRecords, MissingNode, ProxyDescription, ProxyLog, ProxyNode, ReadProxyLogRequest, SetProxyRequest,
-};
+use wharf_proto::v1::{DnsRecords, ProxyDescription, ProxyNode, SetProxyRequest};
 
 /// Runs a subcommand.
 ///
@@ -23,24 +21,8 @@ pub(crate) async fn run(client: &Client, command: ProxyCommand) -> Result<()> {
     match command {
         ProxyCommand::Show { output } => show(client, output).await,
         ProxyCommand::Set(settings) => set(client, *settings).await,
-        ProxyCommand::Logs { node, problems, tail, output } => {
-            let request =
-                ReadProxyLogRequest { node: node.unwrap_or_default(), tail, only_problems: problems };
-            let log = client.call_proxy(async |mut api| api.read_proxy_log(request.clone()).await).await?;
-            print_log(&log, tail as usize, output)?;
-            report_missing_nodes(&log.missing_nodes, output)
-        }
+        ProxyCommand::Logs(args) => logs::print_requests(client, *args).await,
     }
-}
-
-/// Names the nodes whose requests are missing. In JSON, they also get a last line of their own.
-fn report_missing_nodes(nodes: &[MissingNode], format: AuditFormat) -> Result<()> {
-    let Some(gap) = describe_missing_nodes(nodes, "requests") else { return Ok(()) };
-    eprintln!("wharf: {gap}");
-    if format == AuditFormat::Json {
-        print_json_line(&serde_json::json!({ "missing_nodes": nodes }))?;
-    }
-    Ok(())
 }
 
 async fn show(client: &Client, format: Format) -> Result<()> {
@@ -160,43 +142,4 @@ fn warn_about_dropped_settings(
             );
         }
     }
-}
-
-/// Prints the last `count` requests of all nodes, by the time of their start. Each node sends lines of JSON,
-/// whose fields are named as in Traefik's access log. `Duration` is in nanoseconds.
-fn print_log(log: &ProxyLog, count: usize, format: AuditFormat) -> Result<()> {
-    let mut entries = Vec::new();
-    for (node, lines) in &log.nodes {
-        for mut entry in
-            lines.lines().filter_map(|line| serde_json::from_str::<serde_json::Map<String, Value>>(line).ok())
-        {
-            entry.insert("Node".to_owned(), node.as_str().into());
-            entries.push(Value::Object(entry));
-        }
-    }
-    entries.sort_by(|one, other| one["StartUTC"].as_str().cmp(&other["StartUTC"].as_str()));
-    let entries = &entries[entries.len().saturating_sub(count)..];
-    if format == AuditFormat::Json {
-        return entries.iter().try_for_each(print_json_line);
-    }
-    if entries.is_empty() {
-        eprintln!("no requests found");
-        return Ok(());
-    }
-    let mut table = Table::new(&["TIME", "NODE", "CLIENT", "REQUEST", "STATUS", "MS", "ROUTE", "PROBLEM"]);
-    for entry in entries {
-        let read = |name: &str| entry[name].as_str().unwrap_or_default().to_owned();
-        let request = format!("{} {}{}", read("RequestMethod"), read("RequestHost"), read("RequestPath"));
-        table.add_row(vec![
-            read("StartUTC").split_once('.').map(|(seconds, _)| format!("{seconds}Z")).unwrap_or_default(),
-            read("Node"),
-            read("ClientHost"),
-            request.chars().take(80).collect(),
-            entry["DownstreamStatus"].to_string(),
-            (entry["Duration"].as_u64().unwrap_or(0) / 1_000_000).to_string(),
-            entry["RouterName"].as_str().map(|name| format!("{}/{name}", read("Stack"))).unwrap_or_default(),
-            read("Problem"),
-        ]);
-    }
-    print_line(table.render().trim_end())
 }

@@ -23,7 +23,9 @@ pub(crate) async fn print_events(client: &Client, args: Events) -> Result<()> {
     let since = args.since.as_deref().map_or(Ok(0), time::parse_time).map_err(Failure::usage)?;
     let request = crate::names::select_stack(Kind::Event, args.stack.unwrap_or_default());
     let is_selected = |object: &Object| match &object.object {
-        Some(object::Object::Event(event)) => event.at >= since && matches_any_name(event, &args.names),
+        Some(object::Object::Event(event)) => {
+            event.at >= since && matches_any_name(event, &args.names) && has_any_action(event, &args.action)
+        }
         _ => false,
     };
     let is_table = matches!(args.output, Format::Table | Format::Wide);
@@ -59,6 +61,12 @@ pub(crate) async fn print_events(client: &Client, args: Events) -> Result<()> {
         );
     }
     lists::print_list(shown, args.output)
+}
+
+/// Returns whether an event has one of the `actions`, or there are none. Hyphens can stand for spaces.
+fn has_any_action(event: &Event, actions: &[String]) -> bool {
+    let normalize = |action: &str| action.replace(' ', "-").to_lowercase();
+    actions.is_empty() || actions.iter().any(|action| normalize(action) == normalize(&event.action))
 }
 
 /// Returns whether an event matches one of the `names` on the command line. Without names, all events match.

@@ -282,11 +282,11 @@ fn long_messages_are_wrapped_between_words() {
     let message_text = message.to_owned();
     let event = Event { at: 1000, name, message: message_text, ..Event::default() };
     let objects = [Object { object: Some(object::Object::Event(event)) }];
-    let text = build_table(&objects, false, Some(60)).render();
+    let text = build_table(&objects, false, Some(64)).render();
     let expected = "\
-TIME                  NAME        MESSAGE
-1970-01-01T00:00:01Z  shop/web.1  3 of 3 nodes: constraint
-                                  node.labels.disk==ssd
+TIME                      NAME        MESSAGE
+1970-01-01T00:00:01.000Z  shop/web.1  3 of 3 nodes: constraint
+                                      node.labels.disk==ssd
 ";
     assert_eq!(text, expected);
     assert!(build_table(&objects, false, None).render().contains(message));
@@ -303,8 +303,8 @@ fn events_are_formatted_as_rows() {
         ..Event::default()
     };
     let expected = "\
-TIME                  KIND  NAME  ACTION  MESSAGE
-1970-01-01T00:00:01Z  node  a1    down    no heartbeat
+TIME                      KIND  NAME  ACTION  MESSAGE
+1970-01-01T00:00:01.000Z  node  a1    down    no heartbeat
 ";
     assert_eq!(render(object::Object::Event(event), false), expected);
 }

@@ -273,6 +273,7 @@ impl Objects {
             "NodeImages/volumes" => {
                 node_images(node_images_request::What::Volumes(v1::ResolveImage { name: image }))
             }
+            "AuditApi.ReadAudit" => encode!(ReadAuditRequest { stack: "shop" }),
             "Logs" => encode!(LogsRequest { target: "shop/web" }),
             "RunVolumeJob/list" => volume_job(volume_job_request::What::ListSnapshots(v1::NoArguments {})),
             "RunVolumeJob" => volume_job(volume_job_request::What::RemoveSnapshot("none".to_owned())),

@@ -40,6 +40,14 @@ pub fn format_timestamp(millis: u64) -> String {
     }
 }
 
+/// Like [`format_timestamp`], but always with three decimals, so that the times in a column have one width.
+pub fn format_exact_time(millis: u64) -> String {
+    match Timestamp::from_millisecond(i64::try_from(millis).unwrap_or(i64::MAX)) {
+        Ok(time) if millis > 0 => format!("{time:.3}"),
+        _ => String::new(),
+    }
+}
+
 /// Formats nanoseconds since the epoch as RFC 3339 with nine decimals, like the timestamps in Docker's logs.
 pub fn format_log_timestamp(nanos: u64) -> String {
     Timestamp::from_nanosecond(i128::from(nanos)).map_or_else(|_| String::new(), |time| format!("{time:.9}"))

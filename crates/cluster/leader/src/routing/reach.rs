@@ -5,10 +5,11 @@
 use super::{Input, Routing, read_declarations};
 use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc};
 use wharf_model::{
-    Activity, INGRESS_NETWORK, Network, NetworkDriver, NetworkMode, NetworkSpec, NodeState, Service,
+    Activity, INGRESS_NETWORK, Mode, Network, NetworkDriver, NetworkMode, NetworkSpec, NodeState, Service,
     ServiceName, ServiceSpec, TaskState,
 };
 use wharf_replicated::{access::find_service_owner, state::State};
+use wharf_routes::control::TaskLabel;
 use wharf_routes::labels::Unusable;
 use wharf_routes::table::Reach;
 
@@ -64,26 +65,34 @@ impl Routing {
             .filter(|owner| find_service_owner(&owner.name, &owner.spec) == stack)
             .unwrap_or(service);
         let uses_host_network = service.spec.template.container.network_mode == NetworkMode::Host;
-        // In these two cases, the result depends on the tasks: on their nodes, or on the networks that they
+        let is_global = service.spec.mode == Mode::Global;
+        // In these cases, the result depends on the tasks: on their nodes, or on the networks that they
         // have joined.
         let input = self.inputs.entry(service.id).or_default();
-        if uses_host_network || service.is_standalone() {
+        if uses_host_network || is_global || service.is_standalone() {
             *input = Input::SpecAndTasks;
         }
         if self.table.services.contains_key(&service.id.0) {
             return Ok(service.id.0);
         }
         let is_held = state.holds_clients(service);
+        let running = state
+            .tasks_of(service.id)
+            .filter(|task| !is_held && task.is_wanted() && task.status.visible_state() == TaskState::Running);
         let reach = if uses_host_network {
-            let running = state.tasks_of(service.id).filter(|task| {
-                !is_held && task.is_wanted() && task.status.visible_state() == TaskState::Running
-            });
             // A global service keeps its tasks on nodes that are down, so these nodes are filtered out.
             let servers = running.filter_map(|task| {
                 let node = state.node(task.node?).filter(|node| node.status.state != NodeState::Down)?;
-                Some((node.description.address.parse::<Ipv4Addr>().ok()?, task.template_version))
+                let label = TaskLabel {
+                    id: task.id.to_string(),
+                    name: state.task_name(task),
+                    stack: stack.to_owned(),
+                };
+                Some((node.description.address.parse::<Ipv4Addr>().ok()?, (task.template_version, label)))
             });
-            let (addresses, versions): (Vec<Ipv4Addr>, Vec<u64>) = servers.unzip();
+            let (addresses, (versions, labels)): (Vec<Ipv4Addr>, (Vec<u64>, Vec<TaskLabel>)) =
+                servers.unzip();
+            self.table.host_tasks.insert(service.id.0, labels);
             self.table.host_versions.insert(service.id.0, versions);
             Reach::Nodes(addresses)
         } else {
@@ -95,6 +104,13 @@ impl Routing {
                     service.name
                 ))
             })?;
+            if is_global {
+                let nodes = running.filter_map(|task| task.node);
+                self.table.node_names.extend(nodes.map(|node| (node.0, state.node_name(node))));
+            }
+            if stack != &*service.name.stack {
+                self.table.owners.insert(service.id.0, stack.to_owned());
+            }
             if network.spec.driver == NetworkDriver::Overlay {
                 self.networks.insert(network.name.clone());
             }

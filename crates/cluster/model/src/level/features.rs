@@ -487,3 +487,10 @@ impl Level {
     /// Nodes of one site encrypt their traffic too, unless their network is private.
     pub const ENCRYPTION_WITHIN_SITE: Level = Level::TENTH;
 }
+
+/// Features of level 10 for queries about the past.
+impl Level {
+    /// Stacks share the history of events fairly, each fatal lack of memory is an event, and audit entries name
+    /// their release.
+    pub const INCIDENT_RECORDS: Level = Level::TENTH;
+}

@@ -5,10 +5,10 @@
 //! of one caller's failures, of one caller's successes, and of all failures.
 
 use super::{Outcome, Rejection, State, domain::Domain, redaction::redact_text};
-use crate::event::Event;
+use crate::{event::Event, replay::records::has_plain_records};
 use imbl::Vector;
 use std::{collections::BTreeMap, sync::Arc};
-use wharf_model::{AuditEntry, AuditRecord, AuditResult, AuditServer, ids::Timestamp};
+use wharf_model::{AuditEntry, AuditRecord, AuditResult, AuditServer, Release, ServiceName, ids::Timestamp};
 
 /// Largest size of the log in bytes, by [`measure`].
 pub const MAX_AUDIT_BYTES: usize = 4 << 20;
@@ -22,6 +22,10 @@ const FAILURE_SHARE: usize = MAX_AUDIT_BYTES / 32;
 const ALL_FAILURES_SHARE: usize = MAX_AUDIT_BYTES / 4;
 /// Size that is counted for the numbers and field names of an entry.
 const ENTRY_OVERHEAD: usize = 48;
+/// Size at which the list of a release's services ends.
+const MAX_RELEASE_BYTES: usize = 1024;
+/// Number of hexadecimal digits that an entry has of an image's digest.
+const DIGEST_DIGITS: usize = 12;
 
 /// Entries, the oldest first, and their server.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -134,7 +138,49 @@ fn take_excess(size: &mut usize, share: usize, entry: &AuditEntry) -> bool {
     is_excess
 }
 
+/// Returns `repository:tag@sha256:0123456789ab` for an image with a digest.
+fn shorten_digest(image: &str) -> &str {
+    const MARK: &str = "@sha256:";
+    image.find(MARK).and_then(|start| image.get(..start + MARK.len() + DIGEST_DIGITS)).unwrap_or(image)
+}
+
 impl State {
+    /// Returns the entry of a command, with the release that its applied `events` have begun.
+    pub(super) fn name_releases(&self, entry: &AuditEntry, events: &[Event]) -> AuditEntry {
+        let release = events.iter().find_map(|event| match event {
+            Event::ReleaseBegan { stack, release } if **stack == *entry.stack => Some(release),
+            _ => None,
+        });
+        let Some(release) = release.filter(|_| !has_plain_records(self)) else { return entry.clone() };
+        let mut detail = self.describe_release_for_audit(&entry.stack, release);
+        if !entry.detail.is_empty() {
+            detail.push_str("; ");
+            detail.push_str(&entry.detail);
+        }
+        entry.clone().with_detail(detail)
+    }
+
+    /// Returns a text such as `release 5: api (shop/api:2), old (removed)`. It is replicated, so it cannot
+    /// change without a new feature level.
+    fn describe_release_for_audit(&self, stack: &str, release: &Release) -> String {
+        let mut parts = Vec::new();
+        let mut bytes = 0;
+        for (name, change) in &release.services {
+            let service =
+                self.service_named(&ServiceName::new(stack, name)).filter(|_| change.mode.is_some());
+            let image =
+                service.map_or("removed", |service| shorten_digest(&service.spec.template.container.image));
+            bytes += name.len() + image.len();
+            if bytes > MAX_RELEASE_BYTES {
+                parts.push(format!("{} more", release.services.len() - parts.len()));
+                break;
+            }
+            parts.push(format!("{name} ({image})"));
+        }
+        let separator = if parts.is_empty() { "" } else { ": " };
+        format!("release {}{separator}{}", release.number, parts.join(", "))
+    }
+
     /// Returns the entries of the audit log with a number above `sequence`, the oldest first.
     pub fn audit_records_after(
         &self,

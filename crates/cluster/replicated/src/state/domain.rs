@@ -11,7 +11,10 @@ use super::{
     proxy::Proxies, registries::Registries, services::events::Services, tasks::events::Tasks,
     volumes::events::Volumes,
 };
-use crate::{event::Event, replay::applied_events::AtLevel};
+use crate::{
+    event::Event,
+    replay::{applied_events::AtLevel, records::has_plain_records},
+};
 use imbl::OrdMap;
 use std::sync::Arc;
 
@@ -60,11 +63,20 @@ pub fn apply(state: &mut State, event: &Event) {
     domain.apply(state, event);
     // A removed object has its owner only before the event, and a new object only after it.
     content.stack = owner.or_else(|| find_owner(state));
+    // The end of a task has its state as the action. Users find all kills for memory under one action.
+    if let Event::TaskReported { report } = event
+        && report.exit.is_some_and(|exit| exit.oom_killed)
+        && !has_plain_records(state)
+        && let Some(kill) = content.restate("out of memory")
+    {
+        state.history.push_repeatable(state.now, kill);
+    }
     if is_repeatable {
         state.history.push_repeatable(state.now, content);
     } else {
         state.history.push(state.now, content);
     }
+    state.limit_history();
 }
 
 /// Changes the value of `key`, if there is one.

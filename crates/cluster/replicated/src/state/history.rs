@@ -2,13 +2,19 @@
 //! a text is reworded, replicas of different versions store different texts. So texts stay as they are, even
 //! if they use older words than the rest of the program.
 
+use super::State;
+use crate::replay::records::has_plain_records;
 use imbl::Vector;
 use serde::{Deserialize, Serialize};
-use std::{fmt::Display, sync::Arc};
+use std::{collections::BTreeMap, fmt::Display, sync::Arc};
 use wharf_model::{ids::Timestamp, is_default};
 
 /// Largest number of stored records.
 const MAX_RECORDS: usize = 4096;
+/// Number of records to which a full history is reduced. Dropping many at once keeps the work for each small.
+const REDUCED_RECORDS: usize = MAX_RECORDS / 8 * 7;
+/// Milliseconds after which a record is dropped first, so that stacks of the past keep no share.
+const PROTECTED_AGE: u64 = 7 * 24 * 3_600_000;
 /// Number of latest records among which a repetition is searched.
 const REPETITION_WINDOW: usize = 1024;
 
@@ -34,6 +40,30 @@ pub struct Record {
     /// Stack of the object at that time, unless its name contains it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub stack: Option<Arc<str>>,
+}
+
+impl Record {
+    /// Returns the stack to whose share the record counts. It is empty for the cluster's own objects.
+    fn find_share(&self) -> &str {
+        match (&self.stack, &*self.kind) {
+            (Some(stack), _) => stack,
+            (None, "stack" | "source") => &self.name,
+            (None, _) => self.name.split_once('/').map_or("", |(stack, _)| stack),
+        }
+    }
+}
+
+impl State {
+    /// Drops records if the history is full.
+    pub(super) fn limit_history(&mut self) {
+        if has_plain_records(self) {
+            while self.history.records.len() > MAX_RECORDS {
+                self.history.records.pop_front();
+            }
+        } else if self.history.records.len() > MAX_RECORDS {
+            self.history.reduce(self.now);
+        }
+    }
 }
 
 /// Latest records, oldest first.
@@ -94,9 +124,44 @@ impl History {
         };
         self.next += 1;
         self.records.push_back(Arc::new(record));
-        if self.records.len() > MAX_RECORDS {
+    }
+
+    /// Drops old records, and then the oldest ones of the stacks that have the most. So a busy stack pushes
+    /// out only its own records.
+    fn reduce(&mut self, now: Timestamp) {
+        while self.records.len() > REDUCED_RECORDS
+            && self.records.front().is_some_and(|oldest| now.0.saturating_sub(oldest.at.0) > PROTECTED_AGE)
+        {
             self.records.pop_front();
         }
+        let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+        for record in &self.records {
+            *counts.entry(record.find_share()).or_default() += 1;
+        }
+        // The largest share that all stacks can have at once. Smaller stacks leave their rest to the others.
+        let mut sizes = Vec::from_iter(counts.values().copied());
+        sizes.sort_unstable();
+        let mut free = REDUCED_RECORDS;
+        let mut share = 0;
+        for (position, size) in sizes.iter().enumerate() {
+            share = free / (sizes.len() - position);
+            if *size > share {
+                break;
+            }
+            free -= size;
+        }
+        let mut excess = self.records.len().saturating_sub(REDUCED_RECORDS);
+        let mut kept = Vector::new();
+        for record in &self.records {
+            let count = counts.entry(record.find_share()).or_default();
+            if excess > 0 && *count > share {
+                *count -= 1;
+                excess -= 1;
+            } else {
+                kept.push_back(record.clone());
+            }
+        }
+        self.records = kept;
     }
 }
 
@@ -113,5 +178,42 @@ impl Content {
     pub(super) fn new(kind: &'static str, name: impl Display, action: &str, message: &str) -> Self {
         let name = name.to_string();
         Content { kind, name, action: action.into(), message: message.into(), stack: None }
+    }
+
+    /// Returns the same content with another action; `None` if it has that action already.
+    pub(super) fn restate(&self, action: &str) -> Option<Self> {
+        let stack = self.stack.clone();
+        (*self.action != *action)
+            .then(|| Content { stack, ..Content::new(self.kind, &self.name, action, &self.message) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use wharf_model::level::Level;
+
+    /// Returns the numbers of records of a node, a quiet stack and a busy stack that came after them.
+    fn count_after_flood(level: Level, later: u64) -> [usize; 3] {
+        let mut state = State { level, ..State::default() };
+        for (name, count, at) in [("a1", 5, 0), ("blog/db.1", 100, 0), ("shop/web.1", 3 * MAX_RECORDS, later)]
+        {
+            state.now = Timestamp(at);
+            for _ in 0..count {
+                state.history.push(state.now, Content::new("task", name, "failed", ""));
+                state.limit_history();
+            }
+        }
+        let records = state.history.records();
+        assert!((REDUCED_RECORDS..=MAX_RECORDS).contains(&records.len()));
+        assert_eq!(records.last().unwrap().sequence + 1, state.history.next);
+        ["", "blog", "shop"].map(|share| records.iter().filter(|record| record.find_share() == share).count())
+    }
+
+    #[test]
+    fn a_busy_stack_pushes_out_only_its_own_and_old_records() {
+        assert_eq!(count_after_flood(Level::NEWEST, PROTECTED_AGE)[..2], [5, 100]);
+        assert_eq!(count_after_flood(Level::NEWEST, PROTECTED_AGE + 1)[..2], [0, 0]);
+        assert_eq!(count_after_flood(Level::NINTH, 0), [0, 0, MAX_RECORDS]);
     }
 }

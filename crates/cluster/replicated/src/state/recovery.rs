@@ -84,6 +84,7 @@ impl State {
         }
         let cluster = self.cluster.as_ref().map(|info| info.id.clone()).unwrap_or_default();
         self.history.push(self.now, Content::new("cluster", cluster, action, message));
+        self.limit_history();
         let id = controller.id;
         self.controllers = [(id, controller)].into_iter().collect();
         replay::recovery::undo_newer_steps(self, &before, first_new_id);

@@ -22,7 +22,7 @@ use std::{
 
 use parking_lot::{Mutex, RwLock};
 use wharf_routes::{
-    control::{self, CONSOLE_SOCKET, CanaryCounters, Servers},
+    control::{self, CONSOLE_SOCKET, CanaryCounters, Servers, TaskLabel},
     table::{self, CONSOLE_SERVICE, Scheme},
 };
 
@@ -58,6 +58,8 @@ pub(crate) struct Server {
     pub(crate) id: u64,
     pub(super) address: SocketAddrV4,
     pub(crate) address_text: String,
+    /// Names of the task. They change if another task gets the address.
+    pub(crate) label: RwLock<Option<TaskLabel>>,
     /// Address of this node from which the proxy connects.
     pub(super) source: Option<Ipv4Addr>,
     pub(super) scheme: Scheme,
@@ -88,6 +90,7 @@ impl Server {
             id: hasher.finish(),
             address,
             address_text: if is_console { CONSOLE_SOCKET.to_owned() } else { address.to_string() },
+            label: RwLock::default(),
             is_console,
             source,
             scheme: key.scheme,
@@ -202,6 +205,7 @@ impl Pool {
             exposed_port: None,
             version: 0,
             canary: None,
+            label: None,
         });
         let tasks = key.services.iter().flat_map(|service| {
             tasks_by_service.get(service).into_iter().flatten().map(move |task| (*service, task))
@@ -215,6 +219,7 @@ impl Pool {
                 has_new = true;
                 Arc::new(Server::new(key, address, task.source, threads))
             };
+            server.label.write().clone_from(&task.label);
             match task.canary {
                 Some(share) => canary_stats.add(&mut canaries, service, share, server),
                 None => servers.push(server),

@@ -1,10 +1,13 @@
 //! The lines and files of the access log.
 
-use std::fs::{self, File};
+use std::{
+    fs::{self, File},
+    net::Ipv4Addr,
+};
 
 use serde_json::json;
 use wharf_routes::{
-    control::Request,
+    control::{Request, Server, TaskLabel},
     table::{AccessLog, Options, Scheme},
 };
 
@@ -21,6 +24,36 @@ fn a_line_has_the_names_of_traefik_and_no_query() {
     });
     expected.as_object().unwrap().iter().for_each(|(name, value)| assert_eq!(&entry[name], value, "{entry}"));
     assert!(!entry.to_string().contains("secret"), "{entry}");
+}
+
+#[test]
+fn a_task_is_named_only_in_its_own_stack_and_health_checks_are_not_logged() {
+    let bench = Bench::start(Scheme::Http, echo);
+    let set_task = |stack: &str| {
+        let label = TaskLabel { id: "7".to_owned(), name: "x/web.2".to_owned(), stack: stack.to_owned() };
+        let address = Ipv4Addr::LOCALHOST;
+        let server = Server {
+            address,
+            source: None,
+            exposed_port: None,
+            version: 0,
+            canary: None,
+            label: Some(label),
+        };
+        bench.call(&Request::SetServers([(1, vec![server])].into()), &[]);
+    };
+    set_task("another");
+    assert!(bench.get("/.well-known/wharf/health", "").starts_with("HTTP/1.1 200"));
+    bench.get("/foreign", "");
+    let foreign = bench.read_log(1).remove(0);
+    assert!(foreign["RequestPath"] == "/foreign" && foreign["Task"].is_null(), "{foreign}");
+    set_task(foreign["Stack"].as_str().unwrap());
+    bench.get("/own", "");
+    let own = bench.read_log(2).remove(1);
+    assert!(own["Task"] == "x/web.2" && own["TaskID"] == "7", "{own}");
+    let routes = bench.call(&Request::GetCounters, &[]).counters.routes;
+    let replicas = routes.iter().flat_map(|route| &route.replicas);
+    assert_eq!(Vec::from_iter(replicas.map(|(name, sums)| (name.as_str(), sums.requests))), [("x/web.2", 1)]);
 }
 
 #[test]

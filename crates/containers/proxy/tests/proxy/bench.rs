@@ -87,6 +87,7 @@ impl Bench {
             exposed_port: None,
             version: 0,
             canary: None,
+            label: None,
         });
         self.call(&Request::SetServers([(1, servers.collect())].into()), &[]);
     }

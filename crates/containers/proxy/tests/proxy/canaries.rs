@@ -34,9 +34,17 @@ fn a_canary_gets_its_share_of_requests_or_of_new_sessions() {
             exposed_port: Some(bench.task_port),
             version: 0,
             canary: None,
+            label: None,
         };
         let canary = Some(CanaryShare { update, percent: 20 });
-        let new = Server { address, source: None, exposed_port: Some(broken_port), version: 0, canary };
+        let new = Server {
+            address,
+            source: None,
+            exposed_port: Some(broken_port),
+            version: 0,
+            canary,
+            label: None,
+        };
         bench.call(&Request::SetServers([(1, vec![old, new])].into()), &[]);
     };
     set_canary(7, Ipv4Addr::LOCALHOST);

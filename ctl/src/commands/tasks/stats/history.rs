@@ -1,4 +1,4 @@
-//! `wharf stats --since`: shows what services, nodes or routes have used.
+//! `wharf stats --since`: shows what services, replicas, nodes or routes have used.
 //!
 //! A history has one *series* for each object. Its period is divided into *steps*, and a series has one point
 //! for each step. *Marks* are events such as deployments and restarts.
@@ -64,7 +64,14 @@ pub(super) async fn print_history(client: &Client, args: &Stats) -> Result<()> {
     let since = parse_time(&args.since)?;
     let until = parse_time(&args.until)?;
     // 0 points means as many as possible.
-    let request = UsageRequest { kind: kind.into(), names: args.targets.clone(), since, until, points: 0 };
+    let request = UsageRequest {
+        kind: kind.into(),
+        names: args.targets.clone(),
+        since,
+        until,
+        points: 0,
+        by_replica: args.replicas,
+    };
     let mut history = read_usage(client, &request).await?;
     // A single object gets a row for each step, so ask again with fewer, longer steps.
     if args.output == Format::Table && history.series.len() == 1 {
@@ -90,7 +97,7 @@ pub(super) async fn print_history(client: &Client, args: &Stats) -> Result<()> {
     let text = match args.output {
         Format::Json | Format::Yaml => return output::print_value(&history, args.output),
         Format::Name => {
-            history.series.iter().map(|series| format!("{}\n", quote_name(&series.name))).collect()
+            history.series.iter().map(|series| format!("{}\n", quote_name(find_name(kind, series)))).collect()
         }
         Format::Table if history.series.len() > 1 => render_summary(kind, &history),
         Format::Table | Format::Wide => render_steps(kind, &history),
@@ -106,11 +113,28 @@ async fn read_usage(client: &Client, request: &UsageRequest) -> Result<UsageHist
     client.call_service(read).await
 }
 
+/// Returns the name of a series. The part of a replica in a route has the name of the route.
+fn find_name(kind: Kind, series: &UsageSeries) -> &str {
+    if kind == Kind::Route || series.replica.is_empty() { &series.name } else { &series.replica }
+}
+
+/// Returns whether the rows of a route need a column for their replica.
+fn has_replica_column(kind: Kind, history: &UsageHistory) -> bool {
+    kind == Kind::Route && history.series.iter().any(|series| !series.replica.is_empty())
+}
+
+/// Returns the first cells of a series' rows.
+fn list_name_cells(kind: Kind, series: &UsageSeries, has_replicas: bool) -> Vec<String> {
+    let replica = if series.replica.is_empty() { "-" } else { series.replica.as_str() };
+    [find_name(kind, series)].into_iter().chain(has_replicas.then_some(replica)).map(str::to_owned).collect()
+}
+
 /// Returns a row for each step of each series.
 fn render_steps(kind: Kind, history: &UsageHistory) -> String {
     let columns = list_columns(kind);
     let has_events = kind != Kind::Route;
-    let mut headers = vec!["NAME", "TIME"];
+    let has_replicas = has_replica_column(kind, history);
+    let mut headers = if has_replicas { vec!["NAME", "REPLICA", "TIME"] } else { vec!["NAME", "TIME"] };
     headers.extend(columns.iter().map(|(header, _)| *header));
     if has_events {
         headers.push("EVENTS");
@@ -118,12 +142,15 @@ fn render_steps(kind: Kind, history: &UsageHistory) -> String {
     let mut rows = Vec::new();
     for series in &history.series {
         for point in &series.points {
-            let mut row = vec![series.name.clone(), time::format_timestamp(point.at)];
+            let mut row = list_name_cells(kind, series, has_replicas);
+            row.push(time::format_timestamp(point.at));
             row.extend(columns.iter().map(|(_, format)| format(point)));
             // A mark names its service, but not its node. So a node only gets marks if it is the only series.
             let belongs_to_row = |mark: &&UsageMark| {
                 (point.at..point.at + history.step).contains(&mark.at)
-                    && (mark.service == series.name || history.series.len() == 1)
+                    && (mark.service == find_name(kind, series)
+                        || (mark.service == series.name && mark.kind != RESTART)
+                        || history.series.len() == 1)
             };
             let mut events =
                 Vec::from_iter(history.marks.iter().filter(belongs_to_row).map(UsageMark::describe));
@@ -145,15 +172,19 @@ fn render_summary(kind: Kind, history: &UsageHistory) -> String {
         Kind::Node => &["MAX CPU", "MAX MEMORY"],
         _ => &["MAX CPU", "MAX MEMORY", "RESTARTS"],
     };
-    let headers = ["NAME"].into_iter().chain(columns.iter().map(|(header, _)| *header));
+    let has_replicas = has_replica_column(kind, history);
+    let headers = ["NAME"].into_iter().chain(has_replicas.then_some("REPLICA"));
+    let headers = headers.chain(columns.iter().map(|(header, _)| *header));
     let headers = Vec::from_iter(headers.chain(extra_headers.iter().copied()));
     let mut rows = Vec::new();
     for series in &history.series {
         let (mean, highest) = summarize(series);
-        let restarts =
-            history.marks.iter().filter(|mark| mark.kind == RESTART && mark.service == series.name);
+        let restarts = history
+            .marks
+            .iter()
+            .filter(|mark| mark.kind == RESTART && mark.service == find_name(kind, series));
         let restarts = restarts.map(|mark| mark.count).fold(0, u64::saturating_add);
-        let mut row = vec![series.name.clone()];
+        let mut row = list_name_cells(kind, series, has_replicas);
         row.extend(columns.iter().map(|(_, format)| format(&mean)));
         let (_, format_cpu) = CPU;
         let (_, format_memory) = MEMORY;
@@ -195,7 +226,7 @@ mod tests {
         let points = vec![point(60_000, 0.5, 1024), point(120_000, 1.5, 3072)];
         let marks =
             vec![UsageMark { at: 120_000, kind: RESTART.to_owned(), service: name.clone(), count: 2 }];
-        let series = vec![UsageSeries { name, stack: "a".to_owned(), points }];
+        let series = vec![UsageSeries { name, stack: "a".to_owned(), points, replica: String::new() }];
         let history = UsageHistory { series, marks, step: 60_000, ..UsageHistory::default() };
         let last_row =
             |table: String| table.lines().last().unwrap().split_whitespace().collect::<Vec<_>>().join(" ");

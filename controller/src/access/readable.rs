@@ -1,4 +1,4 @@
-//! Decides which historical metrics and logs a user may read.
+//! Decides which historical metrics, logs and audit entries a user may read.
 //!
 //! Roles refer to stacks by name, and other people can reuse the name of a removed stack. They must not see
 //! the data of the removed stack. So a user gets each readable stack with its creation time, and may not read
@@ -12,11 +12,16 @@ use wharf_replicated::{
 };
 
 /// Returns the stacks in which a user may take an action, each with its creation time.
-pub(super) fn list_readable_stacks(state: &State, rights: &Rights, action: Action) -> ReadableStacks {
-    let mut readable = ReadableStacks { all: rights.allows(action, "*"), ..ReadableStacks::default() };
-    if readable.all {
-        return readable;
+pub(crate) fn list_readable_stacks(state: &State, rights: &Rights, action: Action) -> ReadableStacks {
+    if rights.allows(action, "*") {
+        return ReadableStacks { all: true, ..ReadableStacks::default() };
     }
+    list_existing_stacks(state, rights, action)
+}
+
+/// Like [`list_readable_stacks`], but names each stack even for a user who may read all of them.
+pub(crate) fn list_existing_stacks(state: &State, rights: &Rights, action: Action) -> ReadableStacks {
+    let mut readable = ReadableStacks::default();
     let declared = state.stacks().map(|stack| (stack.name.as_str(), stack.created.0));
     // A project of Docker Compose has no stack record. Its containers are services in `RUN_STACK`, whose
     // labels name the project. It is regarded as created with its oldest container.
