@@ -70,6 +70,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .field_attribute(".wharf.v1.Task.waits", "#[serde(skip_serializing_if = \"Vec::is_empty\")]")
         .field_attribute(".wharf.v1.Service.waits", "#[serde(skip_serializing_if = \"Vec::is_empty\")]")
         .field_attribute(".wharf.v1.Service.used", "#[serde(skip_serializing_if = \"Option::is_none\")]")
+        .field_attribute(".wharf.v1.Task.used", "#[serde(skip_serializing_if = \"Option::is_none\")]")
         .field_attribute(".wharf.v1.Node.used", "#[serde(skip_serializing_if = \"Option::is_none\")]")
         .field_attribute(".wharf.v1.Node.limits", "#[serde(skip_serializing_if = \"Option::is_none\")]")
         .field_attribute(".wharf.v1.NodeDescription.disk_stamp", "#[serde(skip)]")

@@ -1,6 +1,9 @@
 //! Describes tasks.
 
-use super::{Described, Description, Row, Value};
+use super::{
+    Described, Description, Row, Value,
+    cells::{format_cpus_of, format_memory_of},
+};
 use crate::{
     display::{describe_waits, format_port, format_share, listed_task_state, task_state},
     v1::{Kind, PublishedPort, Task},
@@ -37,6 +40,8 @@ impl Described for Task {
             .with_wide("ADDRESSES", addresses.join(","))
             .with_wide("PORTS", Vec::from_iter(self.ports.iter().map(format_published)).join(","))
             .with_wide("IMAGE", Value::Image(self.image.clone()))
+            .with_wide("USED CPUS", format_cpus_of(self.used))
+            .with_wide("USED MEMORY", format_memory_of(self.used))
             .with_wide("VERSION", self.template)
             .with_wide("PID", format_pid(self))
             .with_wide("ID", &self.id)

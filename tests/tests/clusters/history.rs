@@ -89,7 +89,7 @@ fn wait_for_measurements(cluster: &Cluster) {
         );
     }
     cluster.wait_for_output("stats --since 7d", &["MAX CPU", "shop/web", "shop/worker"]);
-    for object in ["nodes a1", "services shop/web"] {
+    for object in ["nodes a1", "services shop/web", "tasks shop/web.1"] {
         let read =
             || cluster.run_line(&format!("get {object} --no-headers -o custom-columns=USED:.used.memory"));
         wait_until("the list has the used memory", 120, read, |text| {

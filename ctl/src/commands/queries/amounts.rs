@@ -1,4 +1,4 @@
-//! Adds what nodes and services use to their lists, and sums up the capacity of nodes.
+//! Adds what nodes, services and tasks use to their lists, and sums up the capacity of nodes.
 
 use crate::{client::Client, failure::Result, output::print_sentence};
 use std::{
@@ -6,7 +6,7 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 use wharf_client::{MAX_MESSAGE_BYTES, Transport};
-use wharf_model::{Availability, NodeState};
+use wharf_model::{Availability, NodeState, TaskState};
 use wharf_proto::{
     display::{format_bytes, format_cpus},
     missing_nodes::describe_missing_nodes,
@@ -19,7 +19,7 @@ use wharf_proto::{
 /// Requested period. It is longer than needed, because this computer's clock may differ from the cluster's.
 const PERIOD: Duration = Duration::from_secs(10 * 60);
 
-/// Sets the field `used` of nodes or services, and warns about the measurements that are missing.
+/// Sets the field `used` of nodes, services or tasks, and warns about the measurements that are missing.
 pub(super) async fn add_usage(client: &Client, kind: Kind, objects: &mut [Object]) {
     let history = match read_usage(client, kind).await {
         Ok(history) => history,
@@ -39,12 +39,17 @@ pub(super) async fn add_usage(client: &Client, kind: Kind, objects: &mut [Object
     let used = BTreeMap::from_iter(history.series.iter().filter_map(|series| {
         let point = series.points.iter().find(|point| point.at >= since)?;
         let amounts = Reservation { nano_cpus: (point.cpus * 1e9) as u64, memory: point.memory };
-        Some((series.name.as_str(), amounts))
+        let name = if kind == Kind::Task { &series.replica } else { &series.name };
+        Some((name.as_str(), amounts))
     }));
     for found in objects {
         match &mut found.object {
             Some(object::Object::Node(node)) => node.used = used.get(node.name.as_str()).copied(),
             Some(object::Object::Service(service)) => service.used = used.get(service.name.as_str()).copied(),
+            // The earlier tasks of a slot have the same name.
+            Some(object::Object::Task(task)) if task.state() == Some(TaskState::Running) => {
+                task.used = used.get(task.name.as_str()).copied();
+            }
             _ => {}
         }
     }
@@ -53,7 +58,9 @@ pub(super) async fn add_usage(client: &Client, kind: Kind, objects: &mut [Object
 async fn read_usage(client: &Client, kind: Kind) -> Result<UsageHistory> {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().saturating_sub(PERIOD);
     let since = since.as_secs() * 1000;
-    let request = &UsageRequest { kind: kind.into(), since, ..UsageRequest::default() };
+    let by_replica = kind == Kind::Task;
+    let kind = if by_replica { Kind::Service } else { kind };
+    let request = &UsageRequest { kind: kind.into(), since, by_replica, ..UsageRequest::default() };
     let read = |transport: Transport| async move {
         let mut api = HistoryApiClient::new(transport).max_decoding_message_size(MAX_MESSAGE_BYTES);
         api.read_usage(request.clone()).await

@@ -92,7 +92,7 @@ async fn list_or_watch(client: &Client, args: Get) -> Result<()> {
             Kind::Volume if format != Format::Name || args.sort_by.is_some() => {
                 crate::steps::volumes::sizes::add_sizes(client, &mut objects).await;
             }
-            Kind::Node | Kind::Service
+            Kind::Node | Kind::Service | Kind::Task
                 if (format == Format::Wide && !lists_jobs) || args.needs_field("used") =>
             {
                 amounts::add_usage(client, kind, &mut objects).await;

@@ -157,8 +157,8 @@ shop/web.1  a1    failed  4              image web:1 not found
 ";
     assert_eq!(render(task(), false), expected);
     let expected = "\
-NAME        NODE  STATE   RESTARTS  DESIRED  AGE  ADDRESSES  PORTS      IMAGE  VERSION  PID  ID  MESSAGE
-shop/web.1  a1    failed  4         running       10.64.4.7  32768->80  web:1  2        17   k3  image web:1 not found
+NAME        NODE  STATE   RESTARTS  DESIRED  AGE  ADDRESSES  PORTS      IMAGE  USED CPUS  USED MEMORY  VERSION  PID  ID  MESSAGE
+shop/web.1  a1    failed  4         running       10.64.4.7  32768->80  web:1                          2        17   k3  image web:1 not found
 ";
     assert_eq!(render(task(), true), expected);
 }
