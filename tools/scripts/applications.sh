@@ -9,11 +9,11 @@ install_applications() {
     install_packages curl git postgresql-client-15 python3-pika restic
     [ ! "$applications/complete" -nt "${BASH_SOURCE[0]}" ] || return 0
     install_forge_tools
-    print_step "Unpacking PostgreSQL, MariaDB, WordPress, Gitea, Redis, Caddy, RabbitMQ and Postfix in $applications"
+    print_step "Unpacking PostgreSQL, MariaDB, WordPress, Gitea, Redis, Caddy, RabbitMQ, Postfix and rsyslog in $applications"
     rm -rf "$applications"
     unpack_packages bookworm "$applications/debian" install --download-only --no-install-recommends busybox-static gosu \
         postgresql-15 mariadb-server-core mariadb-client-core wordpress libapache2-mod-php8.2 git redis-tools caddy rabbitmq-server \
-        postfix || exit
+        postfix rsyslog || exit
     pack_applications
     rm -rf "$applications"/{base,debian}
     touch "$applications/complete"
@@ -39,6 +39,7 @@ pack_applications() (
     pack_image caddy usr/bin/caddy
     pack_image rabbitmq usr/bin/erl usr/lib/{erlang,rabbitmq}
     pack_image postfix usr/sbin/post{conf,drop,fix,log,queue,super} usr/lib/postfix/{sbin,*.so} etc/postfix
+    pack_image rsyslog usr/sbin/rsyslogd usr/lib/*/rsyslog/{imudp,lmnet}.so
 )
 
 # Creates the files that all images have: busybox, and gosu, with which their entrypoints change the user.

@@ -540,6 +540,7 @@ Examples:
   wharf stats
   wharf stats --no-stream shop
   wharf stats --since 12h shop/db
+  wharf stats --since 12h --replicas --routes shop
   wharf stats --since 7d --nodes
   wharf stats -o json shop/db.1 > usage.jsonl")]
 pub struct Stats {

@@ -8,6 +8,7 @@ mod postfix;
 mod postgres;
 mod rabbitmq;
 mod redis;
+mod rsyslog;
 mod steps;
 mod wordpress;
 

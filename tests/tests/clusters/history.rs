@@ -216,3 +216,83 @@ fn a_project_without_a_record_exists_since_its_oldest_container() {
     assert!(!logs.contains("earlier post"), "{logs}");
     docker.run_ok(&["rm", "oldest"]);
 }
+
+#[test]
+fn a_team_finds_its_slow_replica_its_failed_requests_and_its_changes() {
+    let (mut cluster, image) = start_cluster();
+    let apply = |level: u8| {
+        let script = "#!/bin/sh\\n[ $$SLOT = 1 ] || sleep 2\\necho Content-Type: text/plain\\necho\\n";
+        cluster.apply(&format!(
+            r#"name: shop
+services:
+  web:
+    image: {image}
+    command:
+      - sh
+      - -c
+      - |
+        mkdir -p /tmp/cgi-bin && cd /tmp/cgi-bin && printf "{script}" >order && chmod +x order
+        exec httpd -f -p 8080 -h /tmp
+    environment: {{SLOT: '{{{{.Task.Slot}}}}'}}
+    x-wharf-route: ['http://shop.test:8080']
+    stop_signal: SIGKILL
+    deploy: {{replicas: 2}}
+  mailer: {{image: '{image}', command: [sleep, 1d], stop_signal: SIGKILL, environment: {{LEVEL: {level}}}}}
+"#
+        ));
+    };
+    apply(1);
+    apply(2);
+    let request = |path: &str| cluster.fetch_route(0, &format!("http://shop.test{path}"), &[]);
+    let list_slow = || {
+        let _ = request("/cgi-bin/order");
+        cluster.run_line("--context ann proxy logs --since 1h --status 2xx --slower-than 2s shop/web.2")
+    };
+    wait_until("the second replica has answered slowly", 120, list_slow, |log| {
+        log.contains("/cgi-bin/order")
+    });
+    request("/missing").unwrap_err();
+    request("/.well-known/wharf/health").unwrap();
+    cluster.fetch_route(0, "http://unrouted.test/", &[]).unwrap_err();
+    let all = cluster.wait_for_output("proxy logs", &["/missing", "unrouted.test"]);
+    assert!(!all.contains("/health"), "{all}");
+    let failed = cluster.wait_for_output("--context ann proxy logs --status 404", &["/missing", "shop/web."]);
+    assert!(!failed.contains("unrouted") && !failed.contains(" 200 "), "{failed}");
+    assert_eq!(cluster.run_line("--context bob proxy logs -o json"), "");
+    let burst = vec!["http://shop.test/missing"; 50];
+    cluster.fetch_route(0, burst[0], &burst).unwrap_err();
+    cluster.wait_for_output("proxy logs", &["only the last 50 requests", "add --until"]);
+
+    let count = |options: &str, field| sum_field(&cluster, &format!("--context ann {options}"), field);
+    for (options, field) in [("--routes shop/web.2", "slow_requests"), ("web.2", "memory")] {
+        let is_measured = |sum: &Result<f64, String>| sum.as_ref().is_ok_and(|sum| *sum > 0.0);
+        let _ = wait_until(&format!("{options} has {field}"), 120, || count(options, field), is_measured);
+    }
+    cluster.wait_for_output("--context ann stats --since 1h --replicas shop", &["shop/web.1", "shop/web.2"]);
+    cluster.wait_for_output("--context ann stats --since 1h --replicas --routes", &["REPLICA", "shop/web.2"]);
+    cluster.expect_refusal("--context bob stats --since 1h shop/web.2", "there are no measurements");
+
+    let audit = cluster.run_line("--context ann audit --stack shop -o json");
+    let entries = Vec::from_iter(audit.lines().map(|line| serde_json::from_str::<Value>(line).unwrap()));
+    assert!(entries.iter().all(|entry| entry["stack"] == "shop" && entry["address"] == ""), "{audit}");
+    let last = entries.iter().rfind(|entry| entry["action"] == "stack.apply").unwrap();
+    let detail = last["detail"].as_str().unwrap();
+    assert!(
+        detail.starts_with("release ") && detail.contains(": mailer (") && detail.contains("/busybox"),
+        "{detail}"
+    );
+    assert!(!detail.contains("web ("), "{detail}");
+    cluster.expect_refusal("--context bob audit --stack shop", "you may not");
+    cluster.expect_refusal("--context ann audit", "only an admin");
+
+    let blog = format!(
+        "name: blog\nservices:\n  leak: {{image: '{image}', restart: 'no', command: [tail, /dev/zero], mem_limit: 16M, \
+         memswap_limit: 16M}}"
+    );
+    cluster.run_ok(&["apply", "--yes", "--detach", "-f", &cluster.write_file("blog.yaml", &blog)]);
+    cluster.wait_for_output("--context bob events --action out-of-memory", &["blog/leak.1"]);
+    assert!(!cluster.run_line("--context ann events --action out-of-memory").contains("blog"));
+
+    cluster.kill_agent(1);
+    cluster.wait_for_output("node rm a2 --force --yes", &["node a2: its logs and measurements go"]);
+}
