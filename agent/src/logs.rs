@@ -1,5 +1,7 @@
 //! Reads the log of a task for a controller that requests it, and for the Docker API that this node serves.
 
+mod search;
+
 use std::io;
 use std::time::Duration;
 
@@ -7,11 +9,13 @@ use thiserror::Error;
 use tokio::sync::mpsc;
 use wharf_files::run_blocking;
 use wharf_model::ids::TaskId;
+use wharf_proto::logs::SearchError;
 use wharf_proto::v1::stream_data::Data;
 use wharf_proto::v1::{LogEntry, LogsRequest, StreamData, TaskLogs};
 use wharf_runtime::logs::{Entry, LineReader, Start};
 
 use crate::worker::Worker;
+use search::Search;
 
 /// Interval at which a log that is followed is read.
 const POLL_INTERVAL: Duration = Duration::from_millis(150);
@@ -27,6 +31,8 @@ pub(crate) enum LogError {
     Deleted,
     #[error("cannot read the log: {0}")]
     Read(io::Error),
+    #[error(transparent)]
+    Search(#[from] SearchError),
 }
 
 impl From<io::Error> for LogError {
@@ -59,7 +65,7 @@ pub async fn send_task_log(
         line: entry.line.into(),
         partial: entry.partial,
         task_id: task.to_string(),
-        unreadable: false,
+        ..LogEntry::default()
     };
     let (batches, mut unsent) = mpsc::channel(QUEUED_BATCHES);
     let sending = async move {
@@ -99,8 +105,13 @@ async fn read_lines(
 ) -> Result<(), LogError> {
     let dir = worker.log_dir(task);
     // Requests have times in milliseconds, logs in nanoseconds.
-    let start = Start { tail: options.tail, since: options.since.saturating_mul(1_000_000) };
-    let mut reader = run_blocking(move || LineReader::open(&dir, start)).await?;
+    let mut start = Start { tail: options.tail, since: options.since.saturating_mul(1_000_000) };
+    let mut search = Search::new(options).await?;
+    if let (Some(search), Some(count)) = (&mut search, options.last_matches) {
+        start = search.find_last_matches(&dir, options, count).await?;
+    }
+    let prefilter = search.as_ref().and_then(Search::clone_prefilter);
+    let mut reader = run_blocking(move || LineReader::open(&dir, start)).await?.with_prefilter(prefilter);
     // `tail` only selects where reading starts. Lines that the task writes meanwhile are only for clients
     // that follow the log, so for other clients, `tail` also limits the number of lines.
     let mut remaining = if options.follow { None } else { options.tail };
@@ -120,6 +131,9 @@ async fn read_lines(
             lines.extend(reader.take_incomplete_lines());
         }
         let is_complete = keep_requested(&mut lines, options, &mut remaining);
+        if let Some(search) = &mut search {
+            lines = search.keep_matches(lines).await?;
+        }
         // Sending fails if the client has disconnected.
         if !lines.is_empty() && batches.send(lines).await.is_err() {
             return Ok(());

@@ -12,9 +12,20 @@ use wharf_replicated::{
 };
 pub use wharf_units::{format_bytes, format_span};
 
-/// Returns the state of a task as it is shown: `paused` if its processes are paused, `stopping` if it has to
-/// end, and `waiting` if it starts after a restart delay.
+/// State that all clients show for a task or container that [is out of reach](Task::is_out_of_reach).
+pub const UNKNOWN_STATE: &str = "unknown";
+
+/// Returns the status of such a container, in the style of `docker ps`.
+pub fn describe_unknown_status(task: &Task) -> String {
+    format!("Unknown (node {} does not answer)", task.node)
+}
+
+/// Returns the state of a task as it is shown: `unknown` if it is out of reach, `paused` if its processes are
+/// paused, `stopping` if it has to end, and `waiting` if it starts after a restart delay.
 pub fn task_state(task: &Task) -> String {
+    if task.is_out_of_reach() {
+        return UNKNOWN_STATE.to_owned();
+    }
     let is_delayed = task.desired() == Some(DesiredState::Ready) && task.hold_until.is_some();
     if task.paused {
         return "paused".to_owned();
@@ -201,17 +212,6 @@ pub fn format_resources(nano_cpus: u64, bytes: u64) -> String {
         parts.push(format_bytes(bytes));
     }
     parts.join(", ")
-}
-
-/// Returns the state of a task in lists. A node that is not reachable cannot report the end of its tasks, so
-/// their state is `unknown`.
-pub fn listed_task_state(task: &Task) -> String {
-    let is_node_reachable = !matches!(task.node_state(), Some(NodeState::Down | NodeState::Unknown));
-    if !is_node_reachable && task.exit_code.is_none() && task.state() == Some(TaskState::Running) {
-        "unknown".to_owned()
-    } else {
-        task_state(task)
-    }
 }
 
 /// Returns the differences between two versions of a service; none if this program does not support one of

@@ -11,6 +11,7 @@
 //! * [`display`], [`plans`]: texts with which clients show objects and plans
 //! * [`docker_names`]: ids, names and labels as clients of Docker see them
 //! * [`history`]: rules for measurements and logs of the past
+//! * [`logs`]: patterns for searches, and the position at which a broken stream of lines continues
 //! * [`missing_nodes`]: the text for nodes that an answer lacks
 //! * [`neighbours`]: tickets for images that nodes get from each other
 //! * [`network_packing`]: the compact form of long lists in network updates
@@ -32,6 +33,7 @@ mod intent;
 pub mod interact;
 pub mod kinds;
 mod limits;
+pub mod logs;
 pub mod missing_nodes;
 pub mod neighbours;
 pub mod network_packing;

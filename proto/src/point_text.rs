@@ -51,6 +51,11 @@ impl DataReturn {
     /// Returns the question before the return of a stack to the release `to`.
     #[must_use]
     pub fn ask(&self, stack: &str, to: u64) -> String {
-        format!("Return {stack} to release {to} with its data, and set aside {}?", self.describe_writes())
+        // The question can stay open, while the writes go on.
+        let since = wharf_units::format_utc(std::time::UNIX_EPOCH + Duration::from_millis(self.taken));
+        format!(
+            "Return {stack} to release {to} with its data, and set aside everything since {since}, at least {}?",
+            self.describe_writes()
+        )
     }
 }

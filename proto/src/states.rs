@@ -36,6 +36,20 @@ impl v1::Task {
         matches!(self.state(), Some(TaskState::Starting | TaskState::Running))
     }
 
+    /// Returns whether the task was last reported as starting or running by a node that no longer reports. It
+    /// may have ended, so no client shows it as running.
+    #[must_use]
+    pub fn is_out_of_reach(&self) -> bool {
+        self.is_starting_or_running()
+            && matches!(self.node_state(), Some(NodeState::Down | NodeState::Unknown))
+    }
+
+    /// Returns whether the task is starting or running, on a node that still reports.
+    #[must_use]
+    pub fn is_up(&self) -> bool {
+        self.is_starting_or_running() && !self.is_out_of_reach()
+    }
+
     /// Returns whether the task is starting, and has failed its health check at least once.
     #[must_use]
     pub fn fails_first_checks(&self) -> bool {

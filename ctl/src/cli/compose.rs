@@ -284,7 +284,8 @@ pub struct Ps {
 }
 
 /// States of Docker's containers.
-const STATES: [&str; 7] = ["created", "running", "paused", "restarting", "exited", "removing", "dead"];
+const STATES: [&str; 8] =
+    ["created", "running", "paused", "restarting", "exited", "removing", "dead", "unknown"];
 
 fn parse_status_filter(text: &str) -> Result<String, &'static str> {
     let state = text.strip_prefix("status=").filter(|state| STATES.contains(state));

@@ -139,7 +139,8 @@ Examples:
   wharf logs shop/web shop/db
   wharf logs -f shop
   wharf logs -f --tail 10 -t shop/web.3
-  wharf logs --since 10m web")]
+  wharf logs --since 10m web
+  wharf logs --grep 7f3a9c shop")]
 pub struct Logs {
     /// Stacks, services or tasks [default: the project in this directory]
     #[arg(default_value = super::LOCAL_STACK, hide_default_value = true, value_name = "STACK|SERVICE|TASK")]
@@ -156,6 +157,9 @@ pub struct Logs {
     /// Only show lines until a time or a duration ago
     #[arg(long, value_name = "TIME")]
     pub until: Option<String>,
+    /// Only show lines that match a regular expression; the nodes search, and --tail counts the matches
+    #[arg(long, value_name = "PATTERN", allow_hyphen_values = true)]
+    pub grep: Option<String>,
     /// Also show the logs of removed tasks; --since and --until imply this
     #[arg(short, long)]
     pub all: bool,

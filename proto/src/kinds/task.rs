@@ -5,7 +5,7 @@ use super::{
     cells::{format_cpus_of, format_memory_of},
 };
 use crate::{
-    display::{describe_waits, format_port, format_share, listed_task_state, task_state},
+    display::{describe_waits, format_port, format_share, task_state},
     v1::{Kind, PublishedPort, Task},
 };
 use std::borrow::Cow;
@@ -33,7 +33,7 @@ impl Described for Task {
         Row::default()
             .with("NAME", &self.name)
             .with("NODE", &self.node)
-            .with("STATE", listed_task_state(self))
+            .with("STATE", task_state(self))
             .with("RESTARTS", self.restarts)
             .with_wide("DESIRED", &self.desired)
             .with("AGE", Value::Age(self.created))

@@ -29,7 +29,10 @@ use crate::{
 };
 use task::TaskLog;
 use wharf_model::ids::TaskId;
-use wharf_proto::v1::{LogEntry, LogsRequest, RemovedLog, RemovedLogs};
+use wharf_proto::{
+    logs::Regex,
+    v1::{LogEntry, LogsRequest, RemovedLog, RemovedLogs},
+};
 use wharf_replicated::{access::Action, state::State};
 
 /// Capacity of the queue of lines to the client.
@@ -45,8 +48,10 @@ pub(super) async fn send_logs(call: &Call, request: LogsRequest) -> Result<Respo
     let changes = core.published.subscribe();
     let state = core.published.state();
     let RequestedLogs { target, removed } = find_logs(call, &sessions, &state, &request).await?;
+    let pattern = request.compile_pattern().map_err(|error| Status::invalid_argument(error.to_string()))?;
+    let pattern = pattern.map(Arc::new);
     let (client, stream) = mpsc::channel(QUEUE_CAPACITY);
-    let reader = Reader { core: core.clone(), sessions, holder: call.to_holder(), removed, request };
+    let reader = Reader { core: core.clone(), sessions, holder: call.to_holder(), removed, request, pattern };
     tokio::spawn(async move {
         let mut leadership = reader.core.leadership.clone();
         let stopping = reader.core.stopping.clone();
@@ -112,6 +117,7 @@ struct Reader {
     holder: Holder,
     removed: RemovedLogs,
     request: LogsRequest,
+    pattern: Option<Arc<Regex>>,
 }
 
 impl Reader {
@@ -120,10 +126,12 @@ impl Reader {
     async fn run(&self, target: Option<ServiceOrTask>, changes: Changes, client: &Client) {
         // If sending fails, the client has disconnected, and `send_logs` ends this reader.
         if let Some(gap) = removed::describe_gap(&self.removed) {
-            let _ = client.send(Ok(task::note(&self.request.target, "", &gap))).await;
+            let missing_nodes = self.removed.missing_nodes.clone();
+            let note = LogEntry { missing_nodes, ..task::note(&self.request.target, "", &gap) };
+            let _ = client.send(Ok(note)).await;
         }
         let mut log_groups = self.open_removed_logs();
-        let Some(target) = target else { return merge::merge(log_groups, client).await };
+        let Some(target) = target else { return self.send_existing(log_groups, client).await };
         // Wait for a first task that is about to start, so that the log is not empty. A client that follows
         // the log needs no wait, because it gets the lines of later tasks anyway.
         if !self.request.follow && !self.request.no_wait {
@@ -132,7 +140,7 @@ impl Reader {
         let state = &self.core.published.state();
         let tasks = self.list_tasks(target, state);
         if let Some(note) = target.explain_empty(state, &tasks) {
-            let _ = client.send(Ok(note)).await;
+            let _ = client.send(Ok(LogEntry { nothing_read: log_groups.is_empty(), ..note })).await;
         }
         if self.request.follow {
             // The logs of removed tasks are complete, so they are sent first.
@@ -144,7 +152,16 @@ impl Reader {
             log_groups.extend(
                 tasks.into_iter().map(|task| vec![self.open_log(task, select_lines(&self.request, task))]),
             );
-            merge::merge(log_groups, client).await;
+            self.send_existing(log_groups, client).await;
+        }
+    }
+
+    /// Sends the existing lines of the logs, or a last note if none of them can be read.
+    async fn send_existing(&self, log_groups: Vec<Vec<TaskLog>>, client: &Client) {
+        if log_groups.iter().any(|group| !group.is_empty()) && !merge::merge(log_groups, client).await {
+            let note = task::note(&self.request.target, "", "no log could be read");
+            // Fails only if the client has disconnected.
+            let _ = client.send(Ok(LogEntry { unreadable: true, nothing_read: true, ..note })).await;
         }
     }
 
@@ -216,7 +233,8 @@ impl Reader {
 
     /// Returns the part of a task's log that `request` selects.
     fn open_log(&self, task: TaskId, request: LogsRequest) -> TaskLog {
-        TaskLog::new(self.core.clone(), self.sessions.clone(), self.holder.clone(), task, request)
+        let pattern = self.pattern.clone();
+        TaskLog::new(self.core.clone(), self.sessions.clone(), self.holder.clone(), task, request, pattern)
     }
 }
 

@@ -17,6 +17,7 @@ use crate::{
     features::registry_lookup::{LeaderRegistries, NamedBy, choose_nodes},
     leader::{
         agent_errors,
+        agent_queries::{Coverage, name_missing_node},
         dispatcher::{Sessions, require_sessions},
     },
 };
@@ -81,6 +82,16 @@ pub(super) async fn send_to_nodes(
         nodes = best.map(|node| (node, state.node_name(node))).collect();
     }
     let (client, replies) = mpsc::channel(QUEUE_CAPACITY);
+    if request.nodes.is_empty() && matches!(request.what, Some(What::List(_))) {
+        let state = core.published.state();
+        let absent = state.nodes().filter(|node| node.status.state != NodeState::Ready);
+        let missing = absent.map(|node| name_missing_node(&state, node.id)).collect();
+        let missing_nodes = Coverage { answered: nodes.len(), missing }.require_answer("images")?;
+        if !missing_nodes.is_empty() {
+            // The queue is empty, so this cannot fail.
+            let _ = client.try_send(Ok(NodeImagesReply { missing_nodes, ..NodeImagesReply::default() }));
+        }
+    }
     for (node, name) in nodes {
         // Only the controller needs the list of nodes.
         let request = NodeImagesRequest { nodes: Vec::new(), ..request.clone() };
@@ -171,7 +182,7 @@ async fn relay_replies(
             .map_err(|status| anyhow!(agent_errors::describe_interruption(&status)))?;
         match message {
             Some(StreamData { data: Some(Data::Images(reply)) }) => {
-                let reply = NodeImagesReply { node: name.to_owned(), ..reply };
+                let reply = NodeImagesReply { node: name.to_owned(), missing_nodes: Vec::new(), ..reply };
                 if client.send(Ok(reply)).await.is_err() {
                     return Ok(());
                 }

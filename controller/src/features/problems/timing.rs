@@ -12,6 +12,8 @@ use wharf_problems::Timing;
 /// A controller's period without a leader counts only if it ended within this time of the term's start.
 /// Otherwise, only that controller was disconnected.
 const ELECTION_TIME: Duration = Duration::from_secs(10);
+/// Largest error of a reported age.
+const REPORT_DELAY: Duration = Duration::from_secs(1);
 
 /// Updates `timing` for a new round. `timing.outage` only grows, because a controller forgets its own outage
 /// when it restarts.
@@ -25,10 +27,30 @@ pub(super) fn update_timing(timing: &mut Timing, core: &Core, term_age: Duration
         let age = report.status.leaderless_age.saturating_add(millis(report.received_at.elapsed()));
         (report.status.leaderless_time, age)
     });
+    let outage = find_outage(millis(term_age), own_outage, peer_outages);
+    timing.outage = timing.outage.max(Duration::from_millis(outage));
+}
+
+/// Returns the length of the longest reported period that has ended with the election of this leader.
+fn find_outage(term_age: u64, own: Option<(u64, u64)>, peers: impl Iterator<Item = (u64, u64)>) -> u64 {
     // An outage that ended when this term began has the same age as the term.
-    let before_term = peer_outages
-        .chain(own_outage)
-        .filter(|(_, age)| Duration::from_millis(age.abs_diff(millis(term_age))) <= ELECTION_TIME);
-    timing.outage =
-        before_term.map(|(length, _)| Duration::from_millis(length)).fold(timing.outage, Duration::max);
+    let is_near_election = |(_, age): &(u64, u64)| age.abs_diff(term_age) <= millis(ELECTION_TIME);
+    // The leader's own period has ended with its election, which can be a while before it began to work.
+    let election_age = own.filter(is_near_election).map_or(term_age, |(_, age)| age);
+    // A controller whose period has ended earlier has found the previous leader, so only it was cut off.
+    let periods = peers.chain(own).filter(is_near_election);
+    let periods = periods.filter(|(_, age)| *age <= election_age.saturating_add(millis(REPORT_DELAY)));
+    periods.map(|(length, _)| length).max().unwrap_or(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_controller_that_returned_to_the_previous_leader_shows_no_outage() {
+        let find = |peer| find_outage(1000, Some((700, 1200)), [peer].into_iter());
+        assert_eq!(find((40_000, 9000)), 700);
+        assert_eq!(find((40_000, 1100)), 40_000);
+    }
 }

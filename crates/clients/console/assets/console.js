@@ -108,41 +108,71 @@ async function leaveIfRefused() {
   if (response?.status === 403) location.reload();
 }
 
+// Milliseconds without a message after which a page is outdated. The server sends a heartbeat each second.
+const MAX_SILENCE = 4000;
+// Milliseconds without a quorum or a message after which another controller is tried.
+const RECONNECT_AFTER = 10000;
+
 // Keeps a WebSocket open while the page is visible. Returns a function that opens another one, for a new address.
 function stayConnected(onMessage, onOpen) {
+  const NO_CONNECTION = `No connection, so this page is outdated.${TUNNEL_HINT} Trying again…`;
+  const NO_QUORUM = "This controller reaches no majority of the controllers, so this page may be outdated.";
   let socket = null;
   let delay = 0;
-  const showLost = (isLost) => {
-    find("connection").textContent = isLost ? `No connection, so this page is outdated.${TUNNEL_HINT} Trying again…` : "";
-    document.body.classList.toggle("outdated", isLost);
+  let hasQuorum = true;
+  let silenceTimer = 0;
+  let reconnectTimer = 0;
+  const showOutdated = (text) => {
+    if (find("connection").textContent !== text) find("connection").textContent = text;
+    document.body.classList.toggle("outdated", text !== "");
+  };
+  const expectMessage = () => {
+    clearTimeout(silenceTimer);
+    silenceTimer = setTimeout(() => document.hidden || showOutdated(NO_CONNECTION), MAX_SILENCE);
+  };
+  const postponeReconnect = () => {
+    clearTimeout(reconnectTimer);
+    reconnectTimer = setTimeout(reconnect, RECONNECT_AFTER);
   };
   const connect = () => {
     if (socket || document.hidden) return;
     socket = openSocket();
+    postponeReconnect();
     socket.onopen = () => onOpen?.();
-    socket.onmessage = (event) => {
+    socket.onmessage = ({ data }) => {
+      const isHeartbeat = data === "alive" || data === "no-quorum";
+      if (isHeartbeat) hasQuorum = data === "alive";
       delay = 0;
-      showLost(false);
-      onMessage(event.data);
+      expectMessage();
+      if (hasQuorum) postponeReconnect();
+      showOutdated(hasQuorum ? "" : NO_QUORUM);
+      if (!isHeartbeat) onMessage(data);
     };
     socket.onclose = async () => {
       socket = null;
+      clearTimeout(reconnectTimer);
       if (document.hidden) return;
       // The first attempt usually reaches another controller, so users need not see it.
-      showLost(delay > 0);
+      if (delay > 0) showOutdated(NO_CONNECTION);
       setTimeout(connect, delay + 100);
       delay = Math.min(2 * delay + 500, 5000);
       await leaveIfRefused();
     };
   };
-  document.addEventListener("visibilitychange", () => (document.hidden ? socket?.close() : connect()));
-  connect();
-  return () => {
-    if (socket) socket.onmessage = socket.onclose = null;
+  // It does not wait for the end of the old connection, whose machine may be cut off.
+  const reconnect = () => {
+    if (socket) socket.onopen = socket.onmessage = socket.onclose = null;
     socket?.close();
     socket = null;
     connect();
   };
+  document.addEventListener("visibilitychange", () => {
+    expectMessage();
+    reconnect();
+  });
+  expectMessage();
+  connect();
+  return reconnect;
 }
 
 // ---- Actions

@@ -1,14 +1,15 @@
 //! WebSockets of open pages. Each message is HTML, whose elements replace the elements of the page with the
-//! same ids.
+//! same ids, or a heartbeat.
 
 pub(crate) mod colours;
+mod heartbeat;
 pub(crate) mod logs;
 mod refresh;
 mod shell;
 mod terminal;
 pub(crate) mod usage;
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use futures::{
     SinkExt, StreamExt,
@@ -18,6 +19,7 @@ use http::{HeaderValue, Request, Response, StatusCode, header};
 use hyper::{body::Incoming, upgrade::Upgraded};
 use hyper_util::rt::TokioIo;
 use maud::Markup;
+use tokio::sync::Mutex;
 use tokio_tungstenite::{
     WebSocketStream,
     tungstenite::{
@@ -43,13 +45,14 @@ type Socket = WebSocketStream<TokioIo<Upgraded>>;
 type Input = SplitStream<Socket>;
 
 /// Sender of messages to the browser.
-struct Output(SplitSink<Socket, Message>);
+#[derive(Clone)]
+struct Output(Arc<Mutex<SplitSink<Socket, Message>>>);
 
 impl Output {
     /// Sends HTML. A failure is ignored: it means that the browser has left, and the reader of `Input`
     /// notices that too.
     async fn send(&mut self, html: Markup) {
-        let _ = self.0.send(Message::text(html.into_string())).await;
+        let _ = self.0.lock().await.send(Message::text(html.into_string())).await;
     }
 }
 
@@ -73,14 +76,17 @@ pub(crate) fn accept(
             .max_frame_size(Some(MAX_MESSAGE_BYTES));
         let (output, mut input) =
             Socket::from_raw_socket(TokioIo::new(connection), Role::Server, Some(config)).await.split();
-        let mut output = Output(output);
+        let mut output = Output(Arc::new(Mutex::new(output)));
+        let beats = heartbeat::send_beats(&visitor, output.clone());
         match route.page.as_str() {
             "shell" => shell::serve(&visitor, &route.query, &mut input, &mut output).await,
-            "logs" => run_while_open(&mut input, logs::serve(&visitor, &route.query, &mut output)).await,
-            _ => run_while_open(&mut input, refresh::serve(&visitor, &route, &mut output)).await,
+            "logs" => {
+                run_while_open(&mut input, beats, logs::serve(&visitor, &route.query, &mut output)).await
+            }
+            _ => run_while_open(&mut input, beats, refresh::serve(&visitor, &route, &mut output)).await,
         }
         // Fails if the browser has left.
-        let _ = output.0.close().await;
+        let _ = output.0.lock().await.close().await;
         // Unread keys would reset the connection, which drops the last messages.
         let _ = tokio::time::timeout(CLOSE_TIMEOUT, discard_input(&mut input)).await;
     });
@@ -93,10 +99,12 @@ pub(crate) fn accept(
     Ok(response)
 }
 
-/// Runs `work` until it ends or the browser closes the WebSocket. Messages from the browser are discarded.
-async fn run_while_open(input: &mut Input, work: impl Future<Output = ()>) {
+/// Runs `work` and `beats` until the work ends or the browser closes the WebSocket. Messages from the browser
+/// are discarded.
+async fn run_while_open(input: &mut Input, beats: impl Future<Output = ()>, work: impl Future<Output = ()>) {
     tokio::select! {
         () = work => {}
+        () = beats => {}
         () = discard_input(input) => {}
     }
 }

@@ -20,12 +20,14 @@ mod json_cursor;
 pub mod lines;
 mod local_cursor;
 mod options;
+mod prefilter;
 mod remote;
 pub mod time;
 
 pub use cursor::{Cursor, Start};
 pub use lines::LineReader;
 pub use options::{LogOptions, SyslogOptions, parse_facility};
+pub use prefilter::Prefilter;
 pub use remote::{FluentdOptions, GelfCompression, GelfOptions, LokiOptions, TlsOptions};
 pub use wharf_model::LogDriver;
 

@@ -7,10 +7,14 @@ use crate::{
     output::advise_wharf,
     steps::follow::is_final,
 };
-use std::collections::BTreeMap;
-use wharf_proto::v1::{GetRequest, Kind, Task};
+use std::collections::{BTreeMap, BTreeSet};
+use wharf_proto::{
+    display::UNKNOWN_STATE,
+    v1::{GetRequest, Kind, Task},
+};
 
-/// Returns the present task of each replica, sorted by service and slot.
+/// Returns the present task of each replica, sorted by service and slot. A task that is out of reach is
+/// listed beside its successor.
 pub(super) async fn list(client: &Client, selection: &Selection) -> Result<Vec<Task>> {
     if selection.services.is_empty() {
         return Ok(Vec::new());
@@ -18,9 +22,14 @@ pub(super) async fn list(client: &Client, selection: &Selection) -> Result<Vec<T
     let request = GetRequest { stack: selection.stack.clone(), all: true, ..list_request(Kind::Task) };
     let mut tasks = into_tasks(client.get(&request).await?);
     tasks.retain(|task| selection.services.iter().any(|service| service.name == task.service));
+    let lost = tasks.iter().filter(|task| task.is_out_of_reach()).map(|task| task.name.clone());
+    let lost = BTreeSet::from_iter(lost);
+    tasks.retain(|task| !is_final(task) || !lost.contains(&task.name));
     // Of the tasks of a slot, the last one in this order stays in the map.
     tasks.sort_by_key(|task| (task.is_starting_or_running(), !is_final(task), task.created));
-    let slots = tasks.into_iter().map(|task| ((task.service.clone(), task.slot, task.name.clone()), task));
+    let slots = tasks
+        .into_iter()
+        .map(|task| ((task.service.clone(), task.slot, task.name.clone(), task.is_out_of_reach()), task));
     let mut present = BTreeMap::new();
     present.extend(slots);
     Ok(present.into_values().collect())
@@ -33,7 +42,7 @@ pub(super) async fn list_running(
     index: Option<u32>,
 ) -> Result<Vec<Task>> {
     let mut tasks = list(client, selection).await?;
-    tasks.retain(|task| task.is_starting_or_running() && index.is_none_or(|index| task.slot == index));
+    tasks.retain(|task| task.is_up() && index.is_none_or(|index| task.slot == index));
     Ok(tasks)
 }
 
@@ -48,6 +57,8 @@ pub(super) fn reject_idle(service: &str, index: Option<u32>) -> Failure {
 pub(super) fn find_state(task: &Task) -> &'static str {
     if is_final(task) {
         "exited"
+    } else if task.is_out_of_reach() {
+        UNKNOWN_STATE
     } else if task.paused {
         "paused"
     } else if task.is_starting_or_running() {

@@ -16,6 +16,7 @@ use serde::Serialize;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use wharf_model::{ImageParts, RUN_STACK, TaskState};
+use wharf_proto::display::{UNKNOWN_STATE, describe_unknown_status};
 use wharf_proto::v1::{ContainerSpec, Kind, Service, Task};
 
 const DEFAULT_COLUMNS: &str = r"{{.Name}}\t{{.Image}}\t{{.Service}}\t{{.Node}}\t{{.Status}}\t{{.Ports}}";
@@ -74,6 +75,7 @@ fn describe(service: &Service, task: &Task) -> Container {
     let check = settings.and_then(|settings| settings.healthcheck.as_ref());
     let has_check = check.is_some_and(|check| check.test.first().is_none_or(|kind| kind != "NONE"));
     let health = match task.state() {
+        _ if task.is_out_of_reach() => "",
         Some(TaskState::Starting) if task.unhealthy_start => "unhealthy",
         Some(TaskState::Starting) => "starting",
         Some(TaskState::Running) if has_check => "healthy",
@@ -83,6 +85,7 @@ fn describe(service: &Service, task: &Task) -> Container {
         (task.exit_code.unwrap_or_default(), format_age(task.started.unwrap_or(task.since)));
     let status = match (state, health) {
         ("exited", _) => format!("Exited ({exit_code}) {} ago", format_age(task.since)),
+        (UNKNOWN_STATE, _) => describe_unknown_status(task),
         ("paused", _) => format!("Up {age} (Paused)"),
         ("running", "") => format!("Up {age}"),
         ("running", "starting") => format!("Up {age} (health: starting)"),
@@ -91,7 +94,7 @@ fn describe(service: &Service, task: &Task) -> Container {
         _ => "Created".to_owned(),
     };
     let mut publishers = BTreeSet::new();
-    if task.is_starting_or_running() {
+    if task.is_up() {
         // Tasks report only the ports of their own node, and not those of every node.
         for port in settings.iter().flat_map(|settings| &settings.ports) {
             let publish = |number| Publisher::new(port.host_ip(), number, port.target, &port.protocol);
@@ -134,6 +137,10 @@ pub(super) async fn print_containers(invocation: Invocation<'_>, args: &Ps) -> R
         found.retain(|container| states.contains(&container.state));
     } else if !args.all {
         found.retain(|container| !matches!(container.state, "created" | "exited"));
+        // Scripts take a bare name or id for that of a running container.
+        if args.quiet || args.only_services {
+            found.retain(|container| container.state != UNKNOWN_STATE);
+        }
     }
     if args.quiet {
         return found.iter().try_for_each(|container| print_name(&container.id));

@@ -12,7 +12,7 @@ use crate::{
 use futures::{StreamExt, future::try_join_all, stream::select_all};
 use source::LogSource;
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io::{Write, stderr, stdout},
 };
 use wharf_client::Transport;
@@ -26,7 +26,8 @@ const MAX_STREAMS: usize = 64;
 /// Prints the logs of tasks, and new lines with `--follow`.
 ///
 /// # Errors
-/// If an object does not exist, no controller is reachable, or the log of a single task cannot be read.
+/// If an object does not exist, no controller is reachable, no log can be read, or that of a single task is
+/// incomplete.
 pub(crate) async fn print_logs(client: &Client, args: Logs) -> Result<()> {
     let parse_time =
         |text: &Option<String>| text.as_deref().map_or(Ok(0), time::parse_time).map_err(Failure::usage);
@@ -61,17 +62,22 @@ pub(crate) async fn print_logs(client: &Client, args: Logs) -> Result<()> {
             no_wait,
             finds_removed: true,
             all: includes_removed,
+            pattern: args.grep.clone().unwrap_or_default(),
             ..LogsRequest::default()
         };
         LogSource::new(client, request)
     };
     let mut sources: Vec<LogSource<'_>> = targets.into_iter().map(create_source).collect();
-    let printer = Printer {
+    let mut printer = Printer {
+        has_lines: false,
+        printed_gaps: BTreeSet::new(),
         timestamps: args.timestamps,
         has_prefix: !args.no_log_prefix,
         coloured: use_colours() && !args.no_color,
     };
-    // First print the existing lines, sorted by time.
+    // First print the existing lines, sorted by time. The followed streams below repeat the messages.
+    let mut print_existing =
+        |entry: &LogEntry| if args.follow && entry.is_message() { Ok(()) } else { printer.print(entry) };
     match args.tail {
         // Each task of a slot has its own log, so the slot's last lines are only known when all logs are
         // read.
@@ -82,17 +88,24 @@ pub(crate) async fn print_logs(client: &Client, args: Logs) -> Result<()> {
                 Ok(())
             })
             .await?;
-            keep_last_lines(entries, tail).iter().try_for_each(|entry| printer.print(entry))?;
+            keep_last_lines(entries, tail).iter().try_for_each(&mut print_existing)?;
         }
         // The followed streams below deliver the existing lines too.
-        None if args.follow => {}
-        None => merge(&mut sources, |entry| printer.print(&entry)).await?,
+        None if args.follow && args.grep.is_none() => {}
+        None => merge(&mut sources, |entry| print_existing(&entry)).await?,
     }
     if !args.follow {
-        // An unreadable log only fails the command if the user has named this task, because a service may
+        let is_incomplete = sources.iter().any(LogSource::is_incomplete);
+        if is_incomplete && sources.iter().all(LogSource::has_read_nothing) {
+            return Err(Failure::failed("no log could be read"));
+        }
+        // One unreadable log only fails the command if the user has named this task, because a service may
         // keep tasks on lost nodes for a long time.
-        if is_single_task && sources.iter().any(LogSource::is_incomplete) {
+        if is_incomplete && is_single_task {
             return Err(Failure::failed("the log is incomplete"));
+        }
+        if args.grep.is_some() && !printer.has_lines {
+            eprintln!("wharf: no line matches");
         }
         return Ok(());
     }
@@ -139,7 +152,9 @@ async fn add_removed_services(
             let mut api = HistoryApiClient::new(transport);
             api.list_removed_logs(RemovedLogsRequest { name: name.to_owned() }).await
         };
-        let removed = client.call_service(list).await?;
+        let mut removed = client.call_service(list).await?;
+        // The logs themselves name the nodes that were removed in the requested time.
+        removed.missing_nodes.retain(|node| !node.is_removed);
         let mut left_out = 0;
         for log in removed.logs.into_iter().rev().filter(|log| log.stack == name) {
             let service = ResolvedName::Service(log.service);
@@ -174,9 +189,10 @@ fn keep_last_lines(entries: Vec<LogEntry>, tail: u64) -> Vec<LogEntry> {
         .filter(|entry| {
             // The tasks of a slot have the same name, so they share a count.
             let count = counts.entry(entry.task.clone()).or_default();
-            if !is_message(entry) {
-                *count += 1;
+            if entry.is_message() {
+                return true;
             }
+            *count += 1;
             *count <= tail
         })
         .collect();
@@ -184,16 +200,11 @@ fn keep_last_lines(entries: Vec<LogEntry>, tail: u64) -> Vec<LogEntry> {
     kept
 }
 
-/// Returns whether an entry is a message of Wharf itself, such as an unreachable node.
-fn is_message(entry: &LogEntry) -> bool {
-    entry.stream == "wharf"
-}
-
 /// Passes the entries of complete logs to `handle`, in the order of their timestamps.
 async fn merge(sources: &mut [LogSource<'_>], mut handle: impl FnMut(LogEntry) -> Result<()>) -> Result<()> {
     // Next entry of each source, or `None` at its end.
     let mut next_entries = try_join_all(sources.iter_mut().map(LogSource::next)).await?;
-    let time = |entry: &Option<LogEntry>| entry.as_ref().map(|entry| entry.at);
+    let time = |entry: &Option<LogEntry>| entry.as_ref().map(LogEntry::sort_key);
     while let Some((earliest, _)) = next_entries
         .iter()
         .enumerate()
@@ -213,15 +224,26 @@ struct Printer {
     timestamps: bool,
     has_prefix: bool,
     coloured: bool,
+    /// True once a line is printed.
+    has_lines: bool,
+    /// Messages about whole nodes. Each service of a stack has the same ones.
+    printed_gaps: BTreeSet<String>,
 }
 
 impl Printer {
-    fn print(&self, entry: &LogEntry) -> Result<()> {
-        if is_message(entry) {
+    fn print(&mut self, entry: &LogEntry) -> Result<()> {
+        if entry.is_message() {
             let message = clean_output_line(&String::from_utf8_lossy(&entry.line));
-            writeln!(stderr(), "wharf: {}: {message}", entry.task)?;
+            if entry.unreadable && entry.nothing_read {
+                // Each log has had a message of its own, and the command's result sums them up.
+            } else if entry.unreadable || entry.missing_nodes.is_empty() {
+                writeln!(stderr(), "wharf: {}: {message}", entry.task)?;
+            } else if self.printed_gaps.insert(message.clone()) {
+                writeln!(stderr(), "wharf: {message}")?;
+            }
             return Ok(());
         }
+        self.has_lines = true;
         let mut line =
             if self.has_prefix { format_prefix(&entry.task, self.coloured) } else { String::new() };
         if self.timestamps {

@@ -46,8 +46,7 @@ async fn read_log(client: &Client, task: &str) -> Vec<String> {
     // The lines are optional, so errors are ignored.
     let Ok(mut stream) = client.call(open).await else { return lines };
     while let Ok(Some(entry)) = stream.message().await {
-        // Messages of Wharf itself, such as an unreachable node, have the stream `wharf`.
-        if entry.stream != "wharf" {
+        if !entry.is_message() {
             lines.push(
                 clean_output_line(&String::from_utf8_lossy(&entry.line))
                     .chars()

@@ -7,6 +7,7 @@ use crate::{
 };
 use wharf_client::images::{Reason, Resolved, Resolver, Unresolved};
 use wharf_image::ImageName;
+use wharf_proto::missing_nodes::describe_missing_nodes;
 use wharf_proto::v1::{NodeImagesRequest, node_images_reply::Reply, node_images_request::What};
 use wharf_units::text::{clean_output_line, escape_value};
 
@@ -22,6 +23,9 @@ pub(crate) async fn for_each_reply(
     let mut replies = client.call(|mut api| async move { api.node_images(request.clone()).await }).await?;
     let mut failed: Vec<String> = Vec::new();
     while let Some(reply) = replies.message().await? {
+        if let Some(gap) = describe_missing_nodes(&reply.missing_nodes, "images") {
+            eprintln!("wharf: {gap}");
+        }
         match reply.reply {
             Some(Reply::Error(error)) => {
                 eprintln!("{}: {error}", reply.node);

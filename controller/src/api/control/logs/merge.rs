@@ -14,7 +14,8 @@ const READ_AHEAD: usize = 32;
 type Lines = mpsc::Receiver<Result<LogEntry, Status>>;
 
 /// Sends the existing lines of all logs to the client. The logs of a group are read one after the other.
-pub(super) async fn merge(groups: Vec<Vec<TaskLog>>, client: &Client) {
+/// Returns whether any log could be read.
+pub(super) async fn merge(groups: Vec<Vec<TaskLog>>, client: &Client) -> bool {
     // The lines of a single group are in order already.
     if let [group] = &groups[..] {
         return read_group(group, client).await;
@@ -27,12 +28,15 @@ pub(super) async fn merge(groups: Vec<Vec<TaskLog>>, client: &Client) {
         logs.push(lines);
     }
     merge_lines(logs, client).await;
+    reading.join_all().await.contains(&true)
 }
 
-async fn read_group(group: &[TaskLog], client: &Client) {
+async fn read_group(group: &[TaskLog], client: &Client) -> bool {
+    let mut has_read = false;
     for log in group {
-        log.read(client).await;
+        has_read |= log.read(client).await;
     }
+    has_read
 }
 
 /// Sends the lines of several sorted logs in the order of their timestamps (a k-way merge).
@@ -64,13 +68,9 @@ async fn merge_lines(mut logs: Vec<Lines>, client: &Client) {
     }
 }
 
-/// Returns the timestamp by which a line is ordered. Errors, and notes of the controller (stream `wharf`),
-/// come first.
+/// Returns the timestamp by which a line is ordered. Errors come first.
 fn sort_key(line: &Result<LogEntry, Status>) -> u64 {
-    match line {
-        Ok(entry) if entry.stream != "wharf" => entry.at,
-        _ => 0,
-    }
+    line.as_ref().map_or(0, LogEntry::sort_key)
 }
 
 #[cfg(test)]

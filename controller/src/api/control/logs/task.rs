@@ -12,14 +12,22 @@ use crate::{
         shared_limit::{Holder, Place},
     },
     core::Core,
-    leader::{agent_errors, dispatcher::Sessions},
+    leader::{
+        agent_queries::{name_missing_node, wait_for_silence},
+        dispatcher::{OpenStreamError, Sessions},
+    },
 };
 use wharf_model::ids::{NodeId, TaskId};
 use wharf_proto::v1::{LogEntry, LogsRequest, StreamData, TaskLogs, open_stream::What, stream_data::Data};
-use wharf_replicated::state::State;
+use wharf_proto::{
+    logs::{LogPosition, Regex},
+    missing_nodes::explain_missing_nodes,
+};
 
 /// Delay before the log is requested again after an interruption.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Time for which a node may be silent before the rest of a log that is not followed is given up.
+const SILENCE_TOLERANCE: Duration = Duration::from_secs(4);
 /// Longest wait for a place among the node's streams. The wait must end, because a client that merges long
 /// logs reads none of them to its end before all have begun.
 const PLACE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -34,19 +42,31 @@ pub(super) struct TaskLog {
     /// Client whose share of the node's streams is used.
     holder: Holder,
     task: TaskId,
-    /// Name and node of a task that has no record any more.
-    removed: Option<(String, NodeId)>,
+    /// Name and node of the task at the start of the request. Its record can go while the log is read.
+    name: String,
+    first_node: Option<NodeId>,
     request: LogsRequest,
+    /// Compiled pattern of the request.
+    pattern: Option<Arc<Regex>>,
 }
 
-/// Result of reading a stream.
-enum StreamResult {
-    /// The log is complete.
-    Complete,
-    /// The client has disconnected.
-    ClientGone,
-    /// The stream was interrupted, for this reason.
-    Interrupted(String),
+/// Reason why a stream has not brought the whole log.
+enum Interruption {
+    /// The node does not answer, or was removed.
+    NodeMissing(NodeId),
+    /// Any other reason.
+    Failed(String),
+}
+
+/// Progress in a log, across the streams that are opened for it.
+#[derive(Default)]
+struct Progress {
+    /// `None` until a line is sent.
+    position: Option<LogPosition>,
+    /// True if an agent has opened a stream.
+    was_opened: bool,
+    /// True from the note about a missing node until the note about its return.
+    is_node_missing: bool,
 }
 
 impl TaskLog {
@@ -56,58 +76,94 @@ impl TaskLog {
         holder: Holder,
         task: TaskId,
         request: LogsRequest,
+        pattern: Option<Arc<Regex>>,
     ) -> Self {
-        TaskLog { core, sessions, holder, task, removed: None, request }
+        let state = core.published.state();
+        let record = state.task(task);
+        let name = record.map_or_else(|| task.to_string(), |task| state.task_name(task));
+        let first_node = record.and_then(|task| task.node);
+        TaskLog { core, sessions, holder, task, name, first_node, request, pattern }
     }
 
     /// Names the task and its node, because the state no longer has them.
     pub(super) fn with_removed(self, name: String, node: NodeId) -> Self {
-        TaskLog { removed: Some((name, node)), ..self }
+        TaskLog { name, first_node: Some(node), ..self }
     }
 
-    /// Sends the existing lines.
-    pub(super) async fn read(&self, client: &Client) {
-        // No line was sent before, so none is skipped.
-        let mut last_sent = 0;
-        if let StreamResult::Interrupted(reason) =
-            self.read_stream(self.request.clone(), &mut last_sent, client).await
-        {
-            self.send_note(client, &reason).await;
+    /// Sends the existing lines. Returns `false` if it could read none of them.
+    pub(super) async fn read(&self, client: &Client) -> bool {
+        let node = self.find_node().or(self.first_node);
+        let mut progress = Progress::default();
+        let result = self.read_stream(node, self.request.clone(), &mut progress, client).await;
+        if let Err(interruption) = &result {
+            self.report(node, interruption, client).await;
         }
+        result.is_ok() || progress.position.is_some()
     }
 
-    /// Sends the existing and all new lines, and reconnects when the agent restarts.
+    /// Sends the existing and all new lines. If the node is lost, it says so, and continues after the last
+    /// line when the node returns.
     pub(super) async fn follow(&self, client: &Client) {
+        let began = clock::now().0;
         let mut request = self.request.clone();
-        let mut last_sent = 0;
-        let mut has_reported_interruption = false;
-        loop {
-            let last_sent_before = last_sent;
-            let node = self.find_node();
-            let result = self.read_stream(request.clone(), &mut last_sent, client).await;
-            if last_sent > last_sent_before {
-                has_reported_interruption = false;
-                // Continues after the last line that was sent. `since` is in milliseconds, the timestamps of
-                // lines are in nanoseconds.
+        let mut progress = Progress::default();
+        let mut node = self.first_node;
+        let mut has_reported_failure = false;
+        while !client.is_closed() {
+            node = self.find_node().or(node);
+            let result = self.read_stream(node, request.clone(), &mut progress, client).await;
+            // A tail would drop the lines that are written until the next stream begins.
+            if let Some(position) = &mut progress.position {
+                // `since` is in milliseconds, the times of lines are in nanoseconds.
+                let since = position.restart() / 1_000_000;
+                has_reported_failure &= since == request.since;
+                (request.tail, request.since) = (None, since);
+            } else if request.tail == Some(0) {
+                (request.tail, request.since) = (None, request.since.max(began));
+            } else if progress.was_opened {
                 request.tail = None;
-                request.since = last_sent / 1_000_000;
             }
+            let has_ended = self.core.published.state().task(self.task).is_none_or(|task| task.is_final());
             match result {
                 // The task has moved to another node together with its log, so continue reading there.
-                StreamResult::Complete if self.find_node() != node => {}
-                StreamResult::Complete | StreamResult::ClientGone => return,
-                StreamResult::Interrupted(reason) => {
+                Ok(()) if self.find_node().is_some_and(|present| Some(present) != node) => {}
+                Ok(()) => return,
+                // A task that has ended in the meantime may have written lines that are still on its node.
+                Err(Interruption::NodeMissing(missing)) if progress.was_opened || !has_ended => {
+                    if !self.wait_for_node(missing, &mut progress, client).await {
+                        return;
+                    }
+                    continue;
+                }
+                Err(interruption) => {
                     // Further attempts that bring no new line do not repeat the note.
-                    if !has_reported_interruption {
-                        has_reported_interruption = true;
-                        self.send_note(client, &reason).await;
+                    if !std::mem::replace(&mut has_reported_failure, true) {
+                        self.report(node, &interruption, client).await;
+                    }
+                    if has_ended {
+                        return;
                     }
                 }
             }
-            if self.core.published.state().task(self.task).is_none_or(|task| task.is_final()) {
-                return;
-            }
             tokio::time::sleep(RETRY_DELAY).await;
+        }
+    }
+
+    /// Waits until a node responds or the task has left it, and tells the client unless that happens at once.
+    /// Returns `false` if the node was removed.
+    async fn wait_for_node(&self, node: NodeId, progress: &mut Progress, client: &Client) -> bool {
+        loop {
+            tokio::time::sleep(RETRY_DELAY).await;
+            if self.sessions.is_responding(node) || self.find_node().is_some_and(|present| present != node) {
+                return true;
+            }
+            let is_removed = self.core.published.state().node(node).is_none();
+            if !std::mem::replace(&mut progress.is_node_missing, true) || is_removed {
+                self.report(Some(node), &Interruption::NodeMissing(node), client).await;
+            }
+            if is_removed {
+                return false;
+            }
         }
     }
 
@@ -129,84 +185,114 @@ impl TaskLog {
         }
     }
 
-    /// Reads one stream from the agent. `last_sent` is the timestamp of the last line that was sent. Lines
-    /// that are not newer are skipped.
+    /// Reads one stream from the agent, until the log ends or the client disconnects.
     async fn read_stream(
         &self,
-        mut request: LogsRequest,
-        last_sent: &mut u64,
+        node: Option<NodeId>,
+        request: LogsRequest,
+        progress: &mut Progress,
         client: &Client,
-    ) -> StreamResult {
-        let state = self.core.published.state();
-        let node_of_removed_task = self.removed.as_ref().map(|(_, node)| *node);
-        let Some(node) = node_of_removed_task.or_else(|| state.task(self.task)?.node) else {
-            return StreamResult::Interrupted("the task was removed".to_owned());
+    ) -> Result<(), Interruption> {
+        let node = node.ok_or_else(|| Interruption::Failed("the task was removed".to_owned()))?;
+        // A followed log loses nothing by another attempt.
+        let tolerance = if request.follow { Duration::ZERO } else { SILENCE_TOLERANCE };
+        tokio::select! {
+            result = self.relay_lines(node, request, progress, client) => result,
+            () = wait_for_silence(&self.sessions, node, tolerance) => Err(Interruption::NodeMissing(node)),
+        }
+    }
+
+    /// Passes on the lines of one stream that were not sent yet. It can be cancelled without losing a line.
+    async fn relay_lines(
+        &self,
+        node: NodeId,
+        request: LogsRequest,
+        progress: &mut Progress,
+        client: &Client,
+    ) -> Result<(), Interruption> {
+        let (secrets, node_name) = {
+            let state = self.core.published.state();
+            let stack = self.name.split('/').next().unwrap_or_default();
+            let collect = || self.core.vault.collect_secrets(&state, self.task, stack);
+            (request.masks_secrets.then(collect), state.node_name(node))
         };
-        let (name, node_name) = self.names(&state);
-        let stack = name.split('/').next().unwrap_or_default();
-        let secrets =
-            request.masks_secrets.then(|| self.core.vault.collect_secrets(&state, self.task, stack));
-        request.target.clone_from(&name);
-        let what = What::Logs(TaskLogs { task: self.task.to_string(), options: Some(request) });
-        let _place = match self.reserve_stream(node).await {
-            Ok(place) => place,
-            Err(status) => return StreamResult::Interrupted(status.message().to_owned()),
-        };
-        let mut stream = match self.sessions.open_stream(node, what).await {
-            Ok(stream) => stream,
-            Err(error) => return StreamResult::Interrupted(error.to_string()),
-        };
-        let skip_until = *last_sent;
-        let task_id = self.task.to_string();
+        let mut options = LogsRequest { target: self.name.clone(), last_matches: None, ..request.clone() };
+        if self.pattern.is_some() {
+            options.last_matches = options.tail.take();
+        }
+        let what = What::Logs(TaskLogs { task: self.task.to_string(), options: Some(options) });
+        let reserved = self.reserve_stream(node).await;
+        let _place = reserved.map_err(|status| Interruption::Failed(status.message().to_owned()))?;
+        let mut stream = self.sessions.open_stream(node, what).await.map_err(|error| match error {
+            OpenStreamError::NoSession | OpenStreamError::NoResponse => Interruption::NodeMissing(node),
+            other => Interruption::Failed(other.to_string()),
+        })?;
+        progress.was_opened = true;
+        if std::mem::take(&mut progress.is_node_missing) {
+            let text = format!("node {node_name} answers again, so the log continues");
+            // Fails only if the client has disconnected.
+            let _ = client.send(Ok(note(&self.name, &node_name, &text))).await;
+        }
         loop {
-            match stream.inbound.message().await {
-                Ok(Some(StreamData { data: Some(Data::Log(entry)) })) => {
-                    // `since` has only millisecond precision, so a reopened stream can repeat lines. 0 means
-                    // that none was sent yet.
-                    if skip_until > 0 && entry.at <= skip_until {
-                        continue;
-                    }
-                    *last_sent = (*last_sent).max(entry.at);
-                    let task = name.clone();
-                    let task_id = task_id.clone();
-                    let node = node_name.clone();
-                    let mut entry = LogEntry { task, task_id, node, ..entry };
-                    if let Some(secrets) = &secrets {
-                        entry.line = secrets.mask(&String::from_utf8_lossy(&entry.line)).into();
-                    }
-                    if client.send(Ok(entry)).await.is_err() {
-                        return StreamResult::ClientGone;
-                    }
-                }
-                Ok(Some(StreamData { data: Some(Data::Error(reason)) })) => {
-                    return StreamResult::Interrupted(reason);
+            // The stream breaks only together with the agent's connection.
+            let message = stream.inbound.message().await.map_err(|_| Interruption::NodeMissing(node))?;
+            let entry = match message {
+                Some(StreamData { data: Some(Data::Log(entry)) }) => entry,
+                Some(StreamData { data: Some(Data::Error(reason)) }) => {
+                    return Err(Interruption::Failed(reason));
                 }
                 // A newer agent may send messages that this version does not know.
-                Ok(Some(_)) => {}
-                Ok(None) => return StreamResult::Complete,
-                Err(status) => {
-                    return StreamResult::Interrupted(agent_errors::describe_interruption(&status));
-                }
+                Some(_) => continue,
+                None => return Ok(()),
+            };
+            // An agent that cannot search sends all lines.
+            if self.pattern.as_ref().is_some_and(|pattern| !pattern.is_match(&entry.line)) {
+                continue;
             }
+            let Ok(permit) = client.reserve().await else { return Ok(()) };
+            if let Some(position) = &mut progress.position {
+                if !position.advance(entry.at) {
+                    continue;
+                }
+            } else {
+                progress.position = Some(LogPosition::after_first(entry.at, &request));
+            }
+            let line = match &secrets {
+                Some(secrets) => secrets.mask(&String::from_utf8_lossy(&entry.line)).into(),
+                None => entry.line,
+            };
+            permit.send(Ok(LogEntry {
+                task: self.name.clone(),
+                task_id: self.task.to_string(),
+                node: node_name.clone(),
+                stream: entry.stream,
+                at: entry.at,
+                line,
+                partial: entry.partial,
+                is_match: self.pattern.is_some(),
+                ..LogEntry::default()
+            }));
         }
     }
 
-    /// Returns the names of the task and its node.
-    fn names(&self, state: &State) -> (String, String) {
-        if let Some((name, node)) = &self.removed {
-            return (name.clone(), state.node_name(*node));
-        }
-        let task = state.task(self.task);
-        let name = task.map_or_else(|| self.task.to_string(), |task| state.task_name(task));
-        let node = task.and_then(|task| task.node);
-        (name, node.map(|id| state.node_name(id)).unwrap_or_default())
-    }
-
-    async fn send_note(&self, client: &Client, reason: &str) {
-        let (name, node) = self.names(&self.core.published.state());
-        let note = note(&name, &node, &format!("cannot read the log: {reason}"));
+    /// Tells the client why the log is incomplete.
+    async fn report(&self, node: Option<NodeId>, interruption: &Interruption, client: &Client) {
+        let missing = node.map(|node| name_missing_node(&self.core.published.state(), node));
+        let node_name = missing.as_ref().map(|node| node.name.clone()).unwrap_or_default();
+        let mut missing_nodes = Vec::from_iter(missing);
+        let reason = match interruption {
+            Interruption::NodeMissing(_) => explain_missing_nodes(&missing_nodes),
+            Interruption::Failed(reason) => {
+                for node in &mut missing_nodes {
+                    node.error.clone_from(reason);
+                }
+                reason.clone()
+            }
+        };
+        let note = note(&self.name, &node_name, &format!("cannot read the log: {reason}"));
+        let task_id = self.task.to_string();
         // Fails only if the client has disconnected.
-        let _ = client.send(Ok(LogEntry { unreadable: true, ..note })).await;
+        let _ = client.send(Ok(LogEntry { unreadable: true, missing_nodes, task_id, ..note })).await;
     }
 }
 

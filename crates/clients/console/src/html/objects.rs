@@ -4,7 +4,7 @@ use maud::{Markup, html};
 use wharf_model::{ContainerHealth, NodeState, TaskState};
 pub(crate) use wharf_problems::judge_service;
 use wharf_proto::{
-    display::{format_running, listed_task_state, service_image, strip_digest},
+    display::{format_running, service_image, strip_digest, task_state},
     v1::{Problem, Service, Task},
 };
 use wharf_replicated::access::{Action, Rights};
@@ -65,7 +65,7 @@ pub(crate) fn render_services(services: &[Service], problems: &[Problem], addres
 }
 
 fn render_task_state(task: &Task) -> Markup {
-    let state = listed_task_state(task);
+    let state = task_state(task);
     let is_unhealthy = task
         .container
         .as_ref()
@@ -75,9 +75,10 @@ fn render_task_state(task: &Task) -> Markup {
             render_state(Tone::Bad, &state)
         }
         Some(ended) if ended.is_final() => render_state(Tone::Quiet, &state),
+        _ if task.is_out_of_reach() => render_state(Tone::Warning, &state),
         Some(TaskState::Running) if is_unhealthy => render_state(Tone::Bad, "unhealthy"),
-        // The listed text differs from the plain state if a running task is paused, is stopping, or has lost
-        // its node. Only a task without such a remark is good.
+        // The listed text differs from the plain state if a running task is paused or stopping. Only a task
+        // without such a remark is good.
         Some(TaskState::Running) if state == task.state => render_state(Tone::Good, &state),
         Some(TaskState::Running) if !task.must_stop() => render_state(Tone::Warning, &state),
         _ => render_state(Tone::Busy, &state),
@@ -106,7 +107,7 @@ pub(crate) fn render_tasks(tasks: &[Task], rights: &Rights) -> Markup {
             || (task.container.is_some() && rights.check_anywhere(Action::Exec).is_ok());
         let actions = html! {
             a href=(link("logs", "of", &task.id)) aria-label={ "Logs of " (task.name) } { "Logs" }
-            @if task.is_starting_or_running() && task.node_state() != Some(NodeState::Down) && may_open_shell {
+            @if task.is_up() && may_open_shell {
                 a href=(link("shell", "task", &task.id)) aria-label={ "Shell in " (task.name) } { "Shell" }
             }
         };

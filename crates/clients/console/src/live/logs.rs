@@ -10,6 +10,7 @@ use futures::{Stream, StreamExt, future::try_join_all, stream};
 use jiff::Timestamp;
 use maud::{Markup, html};
 use tonic::{Code, Status, Streaming};
+use wharf_proto::logs::{LogProgress, Regex, SearchError, escape};
 use wharf_proto::v1::{
     GetRequest, Kind, LogEntry, LogsRequest, RemovedLogsRequest, Service,
     history_api_client::HistoryApiClient,
@@ -40,6 +41,8 @@ pub(crate) const RANGES: [(&str, &str, u64); 5] = [
 ];
 /// Largest number of characters of a line on the page.
 const MAX_LINE_LENGTH: usize = 2000;
+/// Number of characters that are shown before a match, if the start of its line has to be left out.
+const MATCH_CONTEXT: usize = 200;
 /// Time for which lines are collected into one message.
 const SEND_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -49,8 +52,8 @@ pub(crate) struct LogQuery {
     sources: Vec<String>,
     /// Stack whose services are meant if there are no sources.
     stack: String,
-    /// Text that lines must contain. The case of ASCII letters does not matter.
-    search: String,
+    /// Pattern for the text that lines must contain, in any case; empty for all lines.
+    pattern: String,
     /// Start of the period in milliseconds since the Unix epoch; 0 for no limit.
     since: u64,
     /// End of the period, in the same form.
@@ -67,20 +70,30 @@ impl LogQuery {
             Some((_, _, minutes @ 1..)) => (read_clock().saturating_sub(minutes * 60_000), 0),
             _ => (0, 0),
         };
-        let sources: Vec<String> = fields.list("of").map(str::to_owned).collect();
-        if sources.len() > MAX_SOURCES {
-            return Err(Status::invalid_argument(format!(
-                "go back, and choose at most {MAX_SOURCES} services"
-            )));
-        }
+        let search = fields.get("search");
         Ok(LogQuery {
-            sources,
+            sources: fields.list("of").map(str::to_owned).collect(),
             stack: fields.get("stack").to_owned(),
-            search: fields.get("search").to_ascii_lowercase(),
+            pattern: if search.is_empty() { String::new() } else { format!("(?i){}", escape(search)) },
             since,
             until,
             all: !fields.get("all").is_empty() || since > 0 || until > 0,
         })
+    }
+
+    /// Returns the compiled pattern, if there is a search.
+    ///
+    /// # Errors
+    /// If the user has to correct the form.
+    pub(crate) fn check(&self) -> Result<Option<Regex>> {
+        if self.sources.len() > MAX_SOURCES {
+            return Err(Status::invalid_argument(format!("Choose at most {MAX_SOURCES} services.")));
+        }
+        if self.until > 0 && self.since > self.until {
+            return Err(Status::invalid_argument("“From” is after “To”. Choose an earlier start."));
+        }
+        let request = LogsRequest { pattern: self.pattern.clone(), ..LogsRequest::default() };
+        request.compile_pattern().map_err(|_| Status::invalid_argument("Search for a shorter text."))
     }
 
     /// Returns the services and tasks whose logs are read: those that the user has chosen, or else the
@@ -106,41 +119,45 @@ impl LogQuery {
         Ok(names)
     }
 
-    /// Opens one stream per source. With `follow`, it waits for new lines. `tail` limits it to the last
-    /// lines.
-    async fn open(
-        &self,
-        visitor: &Visitor,
-        follow: bool,
-        tail: Option<u64>,
-    ) -> Result<Vec<Streaming<LogEntry>>> {
-        let open = |target| async move {
-            let request = LogsRequest {
+    /// Returns the request for each source, of which no line is read yet. `tail` limits it to the last lines.
+    async fn prepare(&self, visitor: &Visitor, tail: Option<u64>) -> Result<Vec<LogProgress>> {
+        let prepare = |target| {
+            LogProgress::new(LogsRequest {
                 target,
-                follow,
                 tail,
                 since: self.since,
                 until: self.until,
-                continuation: None,
                 no_wait: true,
                 finds_removed: true,
                 all: self.all,
-                masks_secrets: false,
-            };
-            visitor.api().logs(request).await.map(tonic::Response::into_inner)
+                pattern: self.pattern.clone(),
+                ..LogsRequest::default()
+            })
         };
-        try_join_all(self.list_sources(visitor).await?.into_iter().map(open)).await
+        Ok(self.list_sources(visitor).await?.into_iter().map(prepare).collect())
     }
+}
 
-    /// Returns the text of a line if it matches. Messages of Wharf itself always do, because they explain
-    /// missing lines.
-    fn filter(&self, entry: &LogEntry) -> Option<String> {
-        let text = make_plain(&String::from_utf8_lossy(&entry.line));
-        let is_shown = self.search.is_empty()
-            || entry.stream == "wharf"
-            || text.to_ascii_lowercase().contains(&self.search);
-        is_shown.then_some(text)
+/// Opens one stream per source, for the lines that were not read yet. With `follow`, it waits for new lines.
+async fn open(
+    visitor: &Visitor,
+    sources: &mut [LogProgress],
+    follow: bool,
+) -> Result<Vec<Streaming<LogEntry>>> {
+    let mut calls = Vec::new();
+    for source in sources {
+        let request = source.restart(follow);
+        calls.push(async move { visitor.api().logs(request).await.map(tonic::Response::into_inner) });
     }
+    try_join_all(calls).await
+}
+
+fn refuse_search(error: SearchError) -> Status {
+    Status::failed_precondition(error.to_string())
+}
+
+fn read_plain(entry: &LogEntry) -> String {
+    make_plain(&String::from_utf8_lossy(&entry.line))
 }
 
 /// Returns the removed services whose logs nodes still have, the latest first. Names in `existing` are
@@ -164,7 +181,7 @@ pub(crate) async fn list_removed_services(
 /// instead, which closes the WebSocket, so that the page connects again.
 pub(super) async fn serve(visitor: &Visitor, fields: &Fields, output: &mut Output) {
     let state = match send_lines(visitor, fields, output).await {
-        Ok(()) => "This is the end of the log.".to_owned(),
+        Ok(state) => state.to_owned(),
         // A stream breaks with one of these codes if the leader fails.
         Err(status)
             if matches!(
@@ -184,72 +201,125 @@ fn render_state(text: &str) -> Markup {
     html! { p #log-state .muted .more role="status" { (text) } }
 }
 
-async fn send_lines(visitor: &Visitor, fields: &Fields, output: &mut Output) -> Result<()> {
+/// Sends the lines, and returns the text for their end.
+async fn send_lines(visitor: &Visitor, fields: &Fields, output: &mut Output) -> Result<&'static str> {
+    const END: &str = "This is the end of the log.";
+    const FOLLOWING: &str = "New lines appear as they are written.";
     let query = LogQuery::parse(fields)?;
-    // With a search or an end of the period, the last lines of a task may not be the wanted ones. Then the
-    // whole log is read.
-    let tail = (query.search.is_empty() && query.until == 0).then_some(MAX_LINES as u64);
-    let follow = query.until == 0 || query.until > read_clock();
-    let mut entries = stream::select_all(query.open(visitor, follow, tail).await?);
-    output.send(render_state("New lines appear as they are written.")).await;
-    // The newest lines that are not sent yet, with their plain texts, sorted by time.
-    let mut lines = VecDeque::<(LogEntry, String)>::new();
-    let mut sends = tokio::time::interval(SEND_INTERVAL);
-    sends.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let result = loop {
-        tokio::select! {
-            next = entries.next() => match next {
-                Some(Ok(entry)) => {
-                    if let Some(text) = query.filter(&entry) {
-                        let index = lines.partition_point(|(known, _)| known.at <= entry.at);
-                        lines.insert(index, (entry, text));
-                        lines.drain(..lines.len().saturating_sub(MAX_LINES));
-                    }
-                }
-                Some(Err(status)) => break Err(status),
-                None => break Ok(()),
-            },
-            _ = sends.tick(), if !lines.is_empty() => {
-                output.send(take_batch(&mut lines, &query.search)).await;
-            }
+    let pattern = query.check()?;
+    // With an end of the period, the last lines of a task may not be the wanted ones. Then all lines of the
+    // period are read. A search counts only its matches in the period.
+    let tail = (pattern.is_some() || query.until == 0).then_some(MAX_LINES as u64);
+    let follows = query.until == 0 || query.until > read_clock();
+    let sources = query.prepare(visitor, tail).await?;
+    let mut relay = Relay { visitor, output, sources, pattern, has_lines: false, next_state: None };
+    if relay.pattern.is_some() {
+        // A followed stream does not tell when it has reached the present, so a search takes two rounds.
+        relay.output.send(render_state("Searching…")).await;
+        relay.run(/* follow */ false, /* shows_messages */ !follows).await?;
+        if !follows {
+            return Ok(if relay.has_lines { END } else { "No line matches. This is the end of the log." });
         }
-    };
-    output.send(take_batch(&mut lines, &query.search)).await;
-    result
+    }
+    if relay.pattern.is_some() && !relay.has_lines {
+        relay.output.send(render_state("No line matches so far.")).await;
+        relay.next_state = Some(FOLLOWING);
+    } else {
+        relay.output.send(render_state(FOLLOWING)).await;
+    }
+    relay.run(follows, /* shows_messages */ true).await?;
+    Ok(if relay.next_state.is_some() { "No line matches. This is the end of the log." } else { END })
 }
 
-/// Empties `lines`, and renders them as an element whose content the browser appends to its log.
-fn take_batch(lines: &mut VecDeque<(LogEntry, String)>, search: &str) -> Markup {
-    html! {
-        div #lines data-append {
-            @for (entry, text) in lines.drain(..) { (render_line(&entry, &text, search)) }
+/// Passes the lines of a query on to its page.
+struct Relay<'a> {
+    visitor: &'a Visitor,
+    output: &'a mut Output,
+    sources: Vec<LogProgress>,
+    pattern: Option<Regex>,
+    /// True once a line has arrived. Messages of Wharf itself do not count.
+    has_lines: bool,
+    /// Text that replaces the state of the page when a line arrives.
+    next_state: Option<&'static str>,
+}
+
+impl Relay<'_> {
+    /// Sends the lines that were not sent yet, until all streams have ended.
+    async fn run(&mut self, follow: bool, shows_messages: bool) -> Result<()> {
+        let mut entries = stream::SelectAll::new();
+        for (index, log) in open(self.visitor, &mut self.sources, follow).await?.into_iter().enumerate() {
+            entries.push(stream::repeat(index).zip(log));
         }
+        // The newest lines that are not sent yet, sorted by time.
+        let mut lines = VecDeque::<LogEntry>::new();
+        let mut sends = tokio::time::interval(SEND_INTERVAL);
+        sends.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let result = loop {
+            tokio::select! {
+                next = entries.next() => match next {
+                    Some((source, Ok(entry))) => {
+                        let is_new = self.sources[source].accept(&entry).map_err(refuse_search)?;
+                        if is_new && (shows_messages || !entry.is_message()) {
+                            self.has_lines |= !entry.is_message();
+                            lines.insert(lines.partition_point(|known| known.at <= entry.at), entry);
+                            lines.drain(..lines.len().saturating_sub(MAX_LINES));
+                        }
+                    }
+                    Some((_, Err(status))) => break Err(status),
+                    None => break Ok(()),
+                },
+                _ = sends.tick(), if !lines.is_empty() => self.send_batch(&mut lines).await,
+            }
+        };
+        self.send_batch(&mut lines).await;
+        result
+    }
+
+    /// Empties `lines`, and sends them as an element whose content the browser appends to its log.
+    async fn send_batch(&mut self, lines: &mut VecDeque<LogEntry>) {
+        let state = if self.has_lines { self.next_state.take() } else { None };
+        let batch = html! {
+            div #lines data-append {
+                @for entry in lines.drain(..) { (render_line(&entry, self.pattern.as_ref())) }
+            }
+            @if let Some(state) = state { (render_state(state)) }
+        };
+        self.output.send(batch).await;
     }
 }
 
-/// Renders a line, shortened to `MAX_LINE_LENGTH`, and marks the first match of `search`. `text` is the line
-/// without colours. The time in `entry` is in nanoseconds.
-fn render_line(entry: &LogEntry, text: &str, search: &str) -> Markup {
-    let shown = text.char_indices().nth(MAX_LINE_LENGTH).map_or(text, |(end, _)| &text[..end]);
-    // `to_ascii_lowercase` keeps all byte offsets, so the position of the match is also valid in `shown`.
-    let found = if search.is_empty() { None } else { shown.to_ascii_lowercase().find(search) };
-    let (before, rest) = shown.split_at(found.unwrap_or(shown.len()));
-    let (marked, after) = rest.split_at(if found.is_some() { search.len() } else { 0 });
+/// Renders a line, shortened to `MAX_LINE_LENGTH` characters that include the first match, which it marks.
+/// The time in `entry` is in nanoseconds.
+fn render_line(entry: &LogEntry, pattern: Option<&Regex>) -> Markup {
+    let text = read_plain(entry);
+    let found = pattern.and_then(|pattern| pattern.find(text.as_bytes())).map(|found| found.range());
+    let find_end = |start: usize| {
+        text[start..].char_indices().nth(MAX_LINE_LENGTH).map_or(text.len(), |(length, _)| start + length)
+    };
+    let start = match &found {
+        Some(found) if found.end > find_end(0) => {
+            text[..found.start].char_indices().nth_back(MATCH_CONTEXT).map_or(0, |(start, _)| start)
+        }
+        _ => 0,
+    };
+    let end = find_end(start);
+    let marked = found.map_or(end..end, |found| found.start..found.end.min(end));
     // The name of the task selects one of the five colour classes c10 to c14.
     let colour = 10 + entry.task.bytes().map(usize::from).sum::<usize>() % 5;
     html! {
-        div data-at=(entry.at / 1000) class=[(entry.stream == "wharf").then_some("c11")] {
+        div data-at=(entry.at / 1000) class=[entry.is_message().then_some("c11")] {
             (render_time(entry.at / 1_000_000, "clock")) " " b class={ "c" (colour) } { (entry.task) } " "
             // Colours are kept only for a complete line without a search, because a match is easier to see
             // without them.
-            @if search.is_empty() && shown.len() == text.len() {
+            @if pattern.is_none() && end == text.len() {
                 span { (render_coloured(&String::from_utf8_lossy(&entry.line))) }
             } @else {
                 span {
-                    (before)
-                    @if found.is_some() { mark { (marked) } }
-                    (after)
-                    @if shown.len() < text.len() { "…" }
+                    @if start > 0 { "…" }
+                    (&text[start..marked.start])
+                    @if !marked.is_empty() { mark { (&text[marked.start..marked.end]) } }
+                    (&text[marked.end..end])
+                    @if end < text.len() { "…" }
                 }
             }
         }
@@ -260,6 +330,7 @@ fn render_line(entry: &LogEntry, text: &str, search: &str) -> Markup {
 struct PeekedStream {
     next: LogEntry,
     rest: Streaming<LogEntry>,
+    progress: LogProgress,
 }
 
 /// Returns all lines that match as text, sorted by their times.
@@ -267,28 +338,28 @@ pub(crate) async fn read_as_text(
     visitor: &Visitor,
     query: LogQuery,
 ) -> Result<impl Stream<Item = Result<Bytes>> + use<>> {
+    query.check()?;
+    let mut requests = query.prepare(visitor, /* tail */ None).await?;
+    let streams = open(visitor, &mut requests, /* follow */ false).await?;
     // Each stream is sorted, so they are merged by always taking the oldest of their next entries.
     let mut sources = Vec::new();
-    for mut rest in query.open(visitor, /* follow */ false, /* tail */ None).await? {
+    for (progress, mut rest) in requests.into_iter().zip(streams) {
         if let Some(next) = rest.message().await? {
-            sources.push(PeekedStream { next, rest });
+            sources.push(PeekedStream { next, rest, progress });
         }
     }
-    Ok(stream::try_unfold((query, sources), |(query, mut sources)| async move {
-        while let Some(oldest) = (0..sources.len()).min_by_key(|index| sources[*index].next.at) {
-            let entry = match sources[oldest].rest.message().await? {
-                Some(following) => std::mem::replace(&mut sources[oldest].next, following),
-                None => sources.swap_remove(oldest).next,
-            };
-            if let Some(text) = query.filter(&entry) {
-                let time = Timestamp::from_nanosecond(entry.at.into()).unwrap_or_default();
-                return Ok(Some((
-                    Bytes::from(format!("{time:.3} {} {text}\n", entry.task)),
-                    (query, sources),
-                )));
-            }
-        }
-        Ok(None)
+    Ok(stream::try_unfold(sources, |mut sources| async move {
+        let Some(oldest) = (0..sources.len()).min_by_key(|index| sources[*index].next.sort_key()) else {
+            return Ok(None);
+        };
+        let source = &mut sources[oldest];
+        source.progress.accept(&source.next).map_err(refuse_search)?;
+        let entry = match source.rest.message().await? {
+            Some(following) => std::mem::replace(&mut source.next, following),
+            None => sources.swap_remove(oldest).next,
+        };
+        let time = Timestamp::from_nanosecond(entry.at.into()).unwrap_or_default();
+        Ok(Some((Bytes::from(format!("{time:.3} {} {}\n", entry.task, read_plain(&entry))), sources)))
     }))
 }
 
@@ -296,12 +367,26 @@ pub(crate) async fn read_as_text(
 mod tests {
     use super::*;
 
+    fn check(query: &str) -> Result<Option<Regex>> {
+        LogQuery::parse(&Fields::parse(query.as_bytes())).unwrap().check()
+    }
+
     #[test]
     fn a_line_stays_text_and_its_match_is_marked() {
-        let query = LogQuery::parse(&Fields::parse(b"search=%3CB%3E%C3%A9")).unwrap();
-        let entry = LogEntry { line: Bytes::from("\x1b[1;31mİ <b>é\x1b[0m\x1b[\r"), ..LogEntry::default() };
-        let html = render_line(&entry, &query.filter(&entry).unwrap(), &query.search).into_string();
+        let pattern = check("search=%3CB%3E%C3%A9").unwrap();
+        let render = |line: String| {
+            render_line(&LogEntry { line: line.into(), ..LogEntry::default() }, pattern.as_ref())
+                .into_string()
+        };
+        let html = render("\x1b[1;31mİ <b>é\x1b[0m\x1b[\r".to_owned());
         assert!(html.contains("<span>İ <mark>&lt;b&gt;é</mark></span>"), "{html}");
-        assert_eq!(query.filter(&LogEntry::default()), None);
+        let html = render(format!("{}<b>É end", "ü".repeat(5000)));
+        assert!(html.contains("<span>…ü") && html.contains("ü<mark>&lt;b&gt;É</mark> end</span>"), "{html}");
+    }
+
+    #[test]
+    fn mistakes_in_the_form_are_named() {
+        assert!(check("range=between&since=9&until=5").unwrap_err().message().contains("is after"));
+        assert!(check(&"of=a&".repeat(MAX_SOURCES + 1)).unwrap_err().message().contains("at most 20"));
     }
 }

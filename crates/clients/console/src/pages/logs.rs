@@ -25,7 +25,7 @@ async fn list_choices(
 ) -> Result<Vec<(String, String)>> {
     let mut choices: Vec<(String, String)> = Vec::new();
     // The name of a service is `STACK/NAME`, so a value without a slash is the ID of a task.
-    for id in selected.iter().filter(|source| !source.contains('/')) {
+    for id in selected.iter().filter(|source| !source.contains('/')).take(MAX_SOURCES) {
         let label = match visitor.find::<Task>(Kind::Task, id).await {
             Ok(task) => format!("{} (task {id})", task.name),
             Err(status) if status.code() == Code::NotFound => format!("task {id}"),
@@ -53,6 +53,8 @@ pub(super) async fn load(visitor: &Visitor, fields: &Fields) -> Result<View> {
     let services: Vec<Service> =
         visitor.get(GetRequest { brief: true, ..list_request(Kind::Service) }).await?;
     let selected = query.list_sources(visitor).await?;
+    let mistake = query.check().err();
+    let shows_lines = !selected.is_empty() && mistake.is_none();
     let choices = list_choices(visitor, &query, services, &selected).await?;
     let chosen: Vec<&str> = choices
         .iter()
@@ -70,7 +72,7 @@ pub(super) async fn load(visitor: &Visitor, fields: &Fields) -> Result<View> {
                 h1 { "Logs" }
                 p .muted { "The last " (MAX_LINES) " lines that match, of up to " (MAX_SOURCES) " services." }
             }
-            @if !selected.is_empty() {
+            @if shows_lines {
                 div .actions { a .button href={ "logs.txt?" (fields.encode()) } download { "Download" } }
             }
         }
@@ -111,7 +113,8 @@ pub(super) async fn load(visitor: &Visitor, fields: &Fields) -> Result<View> {
             }
             button .primary { "Show" }
         }
-        @if !selected.is_empty() {
+        @if let Some(mistake) = &mistake { p #mistake .card .problem .warning role="alert" { (mistake.message()) } }
+        @if shows_lines {
             // A screen reader must not read each line of a busy log aloud.
             div #lines .screen role="log" aria-live="off" aria-label="Log lines" tabindex="0"
                 data-limit=(MAX_LINES) {}

@@ -10,6 +10,7 @@ use wharf_model::NodeState;
 use wharf_proto::{
     display::strip_digest,
     kinds::{IMAGE_PAGE, VOLUME_PAGE},
+    missing_nodes::describe_missing_nodes,
     v1::{
         DeletedVolume, DescribeNode, Kind, ListNodeImages, NodeDetails, NodeImage, NodeImagesRequest,
         StandbyStatus, Volume, interaction::What, node_images_reply::Reply, node_images_request,
@@ -170,7 +171,9 @@ pub(super) async fn load_images(visitor: &Visitor, filter: &str) -> Result<View>
     let mut replies = std::pin::pin!(replies.take_until(sleep_until(deadline)));
     let mut images = ImageRows::new();
     let mut failures = BTreeMap::new();
+    let mut missing_nodes = Vec::new();
     while let Some(reply) = replies.next().await.transpose()? {
+        missing_nodes.extend(reply.missing_nodes);
         match reply.reply {
             Some(Reply::Images(list)) => {
                 for image in list.images {
@@ -195,6 +198,7 @@ pub(super) async fn load_images(visitor: &Visitor, filter: &str) -> Result<View>
         });
     let list = html! {
         (list)
+        @if let Some(gap) = describe_missing_nodes(&missing_nodes, "images") { p .muted .more { "Note that " (gap) "." } }
         @for (node, error) in &failures {
             p .muted .more { "The images of " (node) " are missing: " (error) }
         }

@@ -21,7 +21,10 @@ use wharf_model::{
     ids::{NodeId, ServiceId, TaskId},
     local_name::shown_name,
 };
-use wharf_proto::v1;
+use wharf_proto::{
+    display::{UNKNOWN_STATE, describe_unknown_status},
+    v1,
+};
 
 use super::{
     compose_names,
@@ -251,7 +254,17 @@ impl Container {
         labels
     }
 
-    /// Returns the state.
+    /// Returns the name of the state that clients see.
+    pub(crate) fn show_state(&self) -> &'static str {
+        if self.is_out_of_reach() { UNKNOWN_STATE } else { self.status().name() }
+    }
+
+    /// Returns whether the container has run when its node has last reported, and may have ended since.
+    pub(crate) fn is_out_of_reach(&self) -> bool {
+        self.task.is_out_of_reach() && self.is_running()
+    }
+
+    /// Returns the last reported state. Checks use it, because a container that is out of reach may still run.
     pub(crate) fn status(&self) -> Status {
         // Only containers of `docker run` and `wharf run` are shown as being removed. The tasks of an
         // ordinary service that is being removed show their own state until they have stopped.
@@ -292,8 +305,11 @@ impl Container {
     }
 
     /// Returns the result of the health check: `starting`, `healthy` or `unhealthy`. Returns an empty string
-    /// without a check, and for tasks of services.
+    /// without a check, for tasks of services, and for a container that is out of reach.
     pub(crate) fn health(&self) -> &str {
+        if self.is_out_of_reach() {
+            return "";
+        }
         self.task.container.as_ref().map_or("", |container| &container.health)
     }
 
@@ -320,6 +336,7 @@ impl Container {
         };
         let up = || format!("Up {}", since(self.task.started.unwrap_or(self.task.since)));
         match self.status() {
+            _ if self.is_out_of_reach() => describe_unknown_status(&self.task),
             Status::Created => "Created".to_owned(),
             Status::Removing => "Removal In Progress".to_owned(),
             Status::Paused => format!("{} (Paused)", up()),

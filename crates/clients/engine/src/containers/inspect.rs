@@ -211,8 +211,8 @@ fn describe_state(container: &Container, live: Option<&Live>) -> Value {
         None => "",
     };
     let mut state = json!({
-        "Status": status.name(),
-        "Running": status.is_running(),
+        "Status": container.show_state(),
+        "Running": status.is_running() && !container.is_out_of_reach(),
         "Paused": status == Status::Paused,
         "Restarting": status == Status::Restarting,
         "OOMKilled": task.oom_killed,

@@ -33,7 +33,8 @@ const FILTERS: [&str; 14] = [
     "publish", "since", "status", "volume",
 ];
 const HEALTH_STATES: [&str; 4] = ["none", "starting", "healthy", "unhealthy"];
-const STATES: [&str; 7] = ["created", "running", "paused", "restarting", "removing", "exited", "dead"];
+const STATES: [&str; 8] =
+    ["created", "running", "paused", "restarting", "removing", "exited", "dead", "unknown"];
 /// Label with the name of the node, which lists of a whole cluster add.
 const NODE_LABEL: &str = "wharf.node";
 
@@ -159,7 +160,7 @@ pub(crate) fn summarize<'a>(container: &'a Container, mountpoints: &Mountpoints,
         created: container.task.created / 1000,
         ports: networking::list_ports(container),
         labels: container.labels(),
-        state: container.status().name(),
+        state: container.show_state(),
         status: container.describe_status(now),
         mounts: describe_mounts(container, mountpoints, &[]),
         ..Entry::default()
@@ -253,7 +254,7 @@ impl<'a> Selection<'a> {
         let health = if container.health().is_empty() { "none" } else { container.health() };
         // Only containers of `docker run` and `wharf run` have a `run_name`.
         let is_service_task = container.run_name().is_none();
-        filters.matches("status", status.name())
+        filters.matches("status", container.show_state())
 && filters.matches("health", health)
 && self.is_task.is_none_or(|wanted| wanted == is_service_task)
             && (self.exit_codes.is_empty()

@@ -135,7 +135,8 @@ impl<F: Fn(&LogEntry) -> String> LineWriter<F> {
         let (source, is_selected) = match entry.stream.as_str() {
             "stdout" => (StdStream::Stdout, options.stdout),
             "stderr" => (StdStream::Stderr, options.stderr),
-            // Other entries are the cluster's own notes about the log, which only `wharf logs` shows.
+            _ if entry.unreadable => return self.write_gap(entry, output),
+            // The cluster's other notes about the log are shown only by `wharf logs`.
             _ => return,
         };
         let is_too_late = options.until > 0 && entry.at > options.until;
@@ -159,6 +160,24 @@ impl<F: Fn(&LogEntry) -> String> LineWriter<F> {
         for part in parts {
             output.extend_from_slice(part);
         }
+    }
+
+    /// Writes the note that a log is missing as a line of standard error. If all are missing, it writes an
+    /// error of the daemon, with which clients fail.
+    fn write_gap(&self, note: &LogEntry, output: &mut BytesMut) {
+        /// Start of the header of such an error.
+        const DAEMON_ERROR: [u8; 4] = [3, 0, 0, 0];
+        let text = format!("wharf: {}: {}", note.task, String::from_utf8_lossy(&note.line));
+        if note.nothing_read && self.multiplexed {
+            output.extend_from_slice(&DAEMON_ERROR);
+            output.extend_from_slice(&u32::try_from(text.len()).unwrap_or(u32::MAX).to_be_bytes());
+            output.extend_from_slice(text.as_bytes());
+            return;
+        }
+        // The note concerns the requested period, even if that has ended.
+        let at = if self.options.until > 0 { note.at.min(self.options.until) } else { note.at };
+        let line = LogEntry { stream: "stderr".to_owned(), at, line: text.into(), ..note.clone() };
+        self.write(&line, output);
     }
 }
 

@@ -69,9 +69,8 @@ pub(super) async fn info(engine: &Arc<Engine>) -> Reply {
 
 fn describe(scope: &Scope, facts: &Facts) -> Value {
     let descriptions = || facts.nodes.iter().filter_map(|node| node.description.as_ref());
-    let count = |status: &str| {
-        facts.containers.iter().filter(|container| container.status().name() == status).count()
-    };
+    let count =
+        |status: &str| facts.containers.iter().filter(|container| container.show_state() == status).count();
     let running = count("running") + count("restarting");
     let paused = count("paused");
     let first_node = descriptions().next();

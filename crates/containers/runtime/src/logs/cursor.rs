@@ -8,12 +8,14 @@ use wharf_files::if_exists;
 
 use super::json_cursor::JsonCursor;
 use super::local_cursor::LocalCursor;
-use super::{ELSEWHERE_FILE, Entry, JSON_FILE, parse_file_name};
+use super::{ELSEWHERE_FILE, Entry, JSON_FILE, Prefilter, parse_file_name};
 
 /// Largest number of entries that are read at a time.
 pub(super) const MAX_ENTRIES: usize = 256;
 /// Approximate number of bytes that are read at a time.
 pub(super) const MAX_BYTES: usize = 256 << 10;
+/// Approximate number of bytes that a search skips at a time.
+pub(super) const MAX_SKIPPED_BYTES: usize = 16 << 20;
 
 /// Start position for reading. If both fields are set, the later position applies.
 #[derive(Debug, Clone, Copy, Default)]
@@ -58,12 +60,18 @@ impl Cursor {
     /// # Errors
     /// If the log cannot be read.
     pub fn read(&mut self) -> io::Result<Vec<Entry>> {
+        self.read_candidates(/* prefilter */ None)
+    }
+
+    /// Like [`Cursor::read`], but leaves out lines that the filter rules out. The first entry is always
+    /// returned, so that the caller sees how far reading has come.
+    pub(super) fn read_candidates(&mut self, prefilter: Option<&mut Prefilter>) -> io::Result<Vec<Entry>> {
         if self.format.is_none() {
             self.format = self.detect_format()?;
         }
         match &mut self.format {
-            Some(Format::Json(cursor)) => cursor.read(),
-            Some(Format::Local(cursor)) => cursor.read(),
+            Some(Format::Json(cursor)) => cursor.read(prefilter),
+            Some(Format::Local(cursor)) => cursor.read(prefilter),
             None => Ok(Vec::new()),
         }
     }

@@ -117,6 +117,21 @@ pub fn decode(chunk: &[u8], position: usize) -> DecodeResult {
     DecodeResult::Entry(entry, frame_end)
 }
 
+/// Returns the position after the frames from `position` on that are whole lines, and end within `chunk`.
+pub(super) fn skip_whole_lines(chunk: &[u8], mut position: usize) -> usize {
+    let min_length = HEADER_SIZE - LENGTH_FIELD_SIZE;
+    while let Some([length @ .., flags]) = read_array::<5>(chunk, position) {
+        let length = usize::try_from(u32::from_le_bytes(length)).unwrap_or(usize::MAX);
+        let is_whole_line = flags & (PARTIAL | CONTINUES) == 0
+            && (min_length..=min_length + MAX_PIECE_SIZE).contains(&length);
+        if !is_whole_line || position + LENGTH_FIELD_SIZE + length > chunk.len() {
+            break;
+        }
+        position += LENGTH_FIELD_SIZE + length;
+    }
+    position
+}
+
 fn read_array<const N: usize>(bytes: &[u8], position: usize) -> Option<[u8; N]> {
     bytes.get(position..position + N)?.try_into().ok()
 }

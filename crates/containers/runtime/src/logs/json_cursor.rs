@@ -10,9 +10,9 @@ use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use super::cursor::{MAX_BYTES, MAX_ENTRIES, Start};
+use super::cursor::{MAX_BYTES, MAX_ENTRIES, MAX_SKIPPED_BYTES, Start};
 use super::json::{find_last_lines, find_time, parse, read_first_time};
-use super::{Entry, MAX_LINE};
+use super::{Entry, MAX_LINE, Prefilter};
 
 /// Largest number of rotated files that are read.
 const MAX_ROTATED: u32 = 1000;
@@ -43,30 +43,46 @@ impl JsonCursor {
         if let Some(lines) = start.tail {
             files = skip_to_last_lines(files, lines)?;
         }
-        let current = files.pop_front().map(BufReader::new);
+        let current = files.pop_front().map(add_buffer);
         Ok(JsonCursor { path, current, newer: files, partial: Vec::new() })
     }
 
     /// Returns the next entries, or none at the current end of the log.
-    pub(super) fn read(&mut self) -> io::Result<Vec<Entry>> {
+    pub(super) fn read(&mut self, mut prefilter: Option<&mut Prefilter>) -> io::Result<Vec<Entry>> {
         let mut entries = Vec::new();
         let mut bytes = 0;
+        let mut skipped = 0;
         // An empty result means the end of the log, so reading continues even if a long line takes several
         // iterations.
-        while entries.is_empty() || (entries.len() < MAX_ENTRIES && bytes < MAX_BYTES) {
+        while entries.is_empty()
+            || (entries.len() < MAX_ENTRIES && bytes < MAX_BYTES && skipped < MAX_SKIPPED_BYTES)
+        {
             let Some(current) = &mut self.current else {
                 // The container has not written anything yet.
                 self.newer = open_files(&self.path)?;
                 match self.newer.pop_front() {
-                    Some(file) => self.current = Some(BufReader::new(file)),
+                    Some(file) => self.current = Some(add_buffer(file)),
                     None => break,
                 }
                 continue;
             };
+            if !entries.is_empty()
+                && self.partial.is_empty()
+                && let Some(prefilter) = &prefilter
+            {
+                let length = prefilter.skip_json(current.fill_buf()?);
+                current.consume(length);
+                skipped += length;
+            }
             let count = current.by_ref().take(MAX_BYTES as u64).read_until(b'\n', &mut self.partial)?;
             bytes += count;
             if self.partial.last() == Some(&b'\n') {
-                entries.extend(parse(&self.partial));
+                if let Some(entry) = parse(&self.partial) {
+                    if let Some(prefilter) = &mut prefilter {
+                        prefilter.observe(&entry);
+                    }
+                    entries.push(entry);
+                }
                 self.partial.clear();
             } else if self.partial.len() > MAX_JSON_LINE {
                 // The rest of this line is skipped too, because it is not valid JSON.
@@ -93,7 +109,7 @@ impl JsonCursor {
     /// | it was rotated, and is read completely | in the next newer file |
     fn continue_after_end(&mut self) -> io::Result<bool> {
         if let Some(next) = self.newer.pop_front() {
-            self.current = Some(BufReader::new(next));
+            self.current = Some(add_buffer(next));
             self.partial.clear();
             return Ok(true);
         }
@@ -125,10 +141,15 @@ impl JsonCursor {
             files.drain(..=position);
         }
         self.newer = files;
-        self.current = self.newer.pop_front().map(BufReader::new);
+        self.current = self.newer.pop_front().map(add_buffer);
         self.partial.clear();
         Ok(self.current.is_some())
     }
+}
+
+/// Adds a buffer that is large enough for a fast search.
+fn add_buffer(file: File) -> BufReader<File> {
+    BufReader::with_capacity(64 << 10, file)
 }
 
 /// Drops the files that end before `since`, and seeks the first remaining file to shortly before that time.
@@ -226,7 +247,7 @@ mod tests {
     fn read(cursor: &mut JsonCursor) -> Vec<u32> {
         let mut all = Vec::new();
         loop {
-            let entries = cursor.read().unwrap();
+            let entries = cursor.read(None).unwrap();
             if entries.is_empty() {
                 return all;
             }

@@ -3,12 +3,13 @@
 use std::io;
 use std::path::Path;
 
-use super::{Cursor, Entry, MAX_LINE, Start, Stream};
+use super::{Cursor, Entry, MAX_LINE, Prefilter, Start, Stream};
 
 /// Reads a log line by line, also while it is written and rotated.
 pub struct LineReader {
     cursor: Cursor,
     line_joiner: LineJoiner,
+    prefilter: Option<Prefilter>,
 }
 
 impl LineReader {
@@ -17,7 +18,13 @@ impl LineReader {
     /// # Errors
     /// If the log is not stored on this node or cannot be read.
     pub fn open(dir: &Path, start: Start) -> io::Result<Self> {
-        Ok(Self { cursor: Cursor::open(dir, start)?, line_joiner: LineJoiner::default() })
+        Ok(Self { cursor: Cursor::open(dir, start)?, line_joiner: LineJoiner::default(), prefilter: None })
+    }
+
+    /// Lets the reader leave out most lines that cannot match. The caller still has to check the others.
+    #[must_use]
+    pub fn with_prefilter(self, prefilter: Option<Prefilter>) -> Self {
+        Self { prefilter, ..self }
     }
 
     /// Returns the next lines, or none at the current end of the log.
@@ -26,7 +33,7 @@ impl LineReader {
     /// If the log cannot be read.
     pub fn read(&mut self) -> io::Result<Vec<Entry>> {
         loop {
-            let entries = self.cursor.read()?;
+            let entries = self.cursor.read_candidates(self.prefilter.as_mut())?;
             let is_end = entries.is_empty();
             let lines: Vec<Entry> =
                 entries.into_iter().filter_map(|entry| self.line_joiner.add(entry)).collect();

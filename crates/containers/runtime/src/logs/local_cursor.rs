@@ -12,9 +12,9 @@ use std::path::{Path, PathBuf};
 use wharf_files::if_exists;
 
 use super::archive::{self, Block};
-use super::cursor::{MAX_BYTES, MAX_ENTRIES, Start};
+use super::cursor::{MAX_BYTES, MAX_ENTRIES, MAX_SKIPPED_BYTES, Start};
 use super::frame::{self, CHUNK_SIZE, DecodeResult, Summary};
-use super::{Entry, compressed_file_name, parse_file_name, plain_file_name};
+use super::{Entry, Prefilter, compressed_file_name, parse_file_name, plain_file_name};
 
 /// Read position in the log.
 pub(super) struct LocalCursor {
@@ -157,15 +157,27 @@ impl LocalCursor {
     }
 
     /// Returns the next entries, or none at the current end of the log.
-    pub(super) fn read(&mut self) -> io::Result<Vec<Entry>> {
+    pub(super) fn read(&mut self, mut prefilter: Option<&mut Prefilter>) -> io::Result<Vec<Entry>> {
         let mut entries = Vec::new();
         let mut bytes = 0;
-        while entries.len() < MAX_ENTRIES && bytes < MAX_BYTES {
+        let mut skipped = 0;
+        while entries.len() < MAX_ENTRIES && bytes < MAX_BYTES && skipped < MAX_SKIPPED_BYTES {
             // Frames are decoded within their chunk, and a part of a compressed file can contain several
             // chunks. So the chunk that contains `offset` is cut out first.
             let chunk_start = self.offset / CHUNK_SIZE * CHUNK_SIZE;
             let chunk = self.part_content.get(chunk_start..).unwrap_or_default();
             let chunk = &chunk[..chunk.len().min(CHUNK_SIZE)];
+            if !entries.is_empty()
+                && let Some(prefilter) = &prefilter
+            {
+                let next = chunk_start + prefilter.skip_frames(chunk, self.offset - chunk_start);
+                skipped += next - self.offset;
+                self.offset = next;
+                // The offset has left `chunk` if the last frame fills it.
+                if next == chunk_start + CHUNK_SIZE {
+                    continue;
+                }
+            }
             match frame::decode(chunk, self.offset - chunk_start) {
                 DecodeResult::Entry(entry, next) => {
                     self.offset = chunk_start + next;
@@ -178,6 +190,9 @@ impl LocalCursor {
                         continue;
                     }
                     bytes += entry.line.len() + frame::HEADER_SIZE;
+                    if let Some(prefilter) = &mut prefilter {
+                        prefilter.observe(&entry);
+                    }
                     entries.push(entry);
                 }
                 DecodeResult::End => self.advance_chunk()?,
@@ -340,7 +355,7 @@ mod tests {
     fn read(cursor: &mut LocalCursor) -> Vec<u64> {
         let mut all = Vec::new();
         loop {
-            let entries = cursor.read().unwrap();
+            let entries = cursor.read(None).unwrap();
             if entries.is_empty() {
                 return all;
             }

@@ -2,15 +2,18 @@
 
 use crate::{
     client::{Api, Client, is_transient},
-    failure::Result,
+    failure::{Failure, Result},
 };
 use backon::ExponentialBackoff;
 use futures::{Stream, stream::unfold};
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 use tokio::time::sleep;
 use tonic::Streaming;
 use wharf_client::retry_delays;
-use wharf_proto::v1::{LogEntry, LogsContinuation, LogsRequest};
+use wharf_proto::{
+    logs::LogProgress,
+    v1::{LogEntry, LogsRequest},
+};
 
 /// First delay before a broken stream is restarted. It grows while no lines arrive.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -18,31 +21,31 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Log of a service or task.
 pub(super) struct LogSource<'a> {
     client: &'a Client,
-    request: LogsRequest,
+    progress: LogProgress,
+    follows: bool,
     /// `None` until `next` opens the stream, and after it has broken.
     stream: Option<Streaming<LogEntry>>,
-    /// Time of the last returned line of each task, in nanoseconds, by the task's id.
-    last_returned: BTreeMap<String, u64>,
-    /// Value of `last_returned` when the current stream started. A restarted stream repeats lines up to these
-    /// times, which are skipped.
-    resumes_after: BTreeMap<String, u64>,
     delays: ExponentialBackoff,
     is_incomplete: bool,
+    has_read_nothing: bool,
 }
 
 impl<'a> LogSource<'a> {
     pub(super) fn new(client: &'a Client, request: LogsRequest) -> Self {
-        let last_returned = BTreeMap::new();
-        let resumes_after = BTreeMap::new();
         LogSource {
             client,
-            request,
+            progress: LogProgress::new(request),
+            follows: false,
             stream: None,
-            last_returned,
-            resumes_after,
             delays: retry_delays(RETRY_DELAY),
             is_incomplete: false,
+            has_read_nothing: false,
         }
+    }
+
+    /// Returns whether the target has no log that could be read.
+    pub(super) fn has_read_nothing(&self) -> bool {
+        self.has_read_nothing
     }
 
     /// Returns whether the log of a task could not be read.
@@ -52,7 +55,7 @@ impl<'a> LogSource<'a> {
 
     /// Continues with new lines after the last returned one.
     pub(super) fn follow(&mut self) {
-        self.request.follow = true;
+        self.follows = true;
         self.stream = None;
     }
 
@@ -72,25 +75,19 @@ impl<'a> LogSource<'a> {
     pub(super) async fn next(&mut self) -> Result<Option<LogEntry>> {
         loop {
             let Some(stream) = &mut self.stream else {
-                let request = &self.create_request();
+                let request = &self.progress.restart(self.follows);
                 let open = |mut api: Api| async move { api.logs(request.clone()).await };
                 self.stream = Some(self.client.call(open).await?);
-                self.resumes_after.clone_from(&self.last_returned);
                 continue;
             };
             match stream.message().await {
                 Ok(Some(entry)) => {
                     self.delays = retry_delays(RETRY_DELAY);
                     self.is_incomplete |= entry.unreadable;
-                    if self.resumes_after.get(&entry.task_id).is_some_and(|last| entry.at <= *last) {
-                        continue;
+                    self.has_read_nothing |= entry.nothing_read;
+                    if self.progress.accept(&entry).map_err(|error| Failure::failed(error.to_string()))? {
+                        return Ok(Some(entry));
                     }
-                    // Messages of Wharf itself, such as an unreachable node, have the stream `wharf`. They
-                    // have no position in the log.
-                    if entry.stream != "wharf" {
-                        self.last_returned.insert(entry.task_id.clone(), entry.at);
-                    }
-                    return Ok(Some(entry));
                 }
                 Ok(None) => return Ok(None),
                 Err(status) if is_transient(&status) => self.prepare_restart().await,
@@ -104,15 +101,5 @@ impl<'a> LogSource<'a> {
         self.stream = None;
         self.client.deprioritize_current().await;
         sleep(self.delays.next().unwrap_or(RETRY_DELAY)).await;
-    }
-
-    /// Returns the request for the lines that were not returned yet.
-    fn create_request(&self) -> LogsRequest {
-        let continuation = (!self.last_returned.is_empty()).then(|| LogsContinuation {
-            last_received: self.last_returned.clone(),
-            tail: self.request.tail,
-            since: self.request.since,
-        });
-        LogsRequest { continuation, ..self.request.clone() }
     }
 }
