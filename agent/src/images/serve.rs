@@ -55,8 +55,11 @@ pub(crate) async fn serve(
     let denied = result.as_ref().is_err_and(ImageError::is_denied);
     let reply = result.unwrap_or_else(|error| Reply::Error(error.to_string()));
     // The controller adds the name of the node.
-    send(sender, NodeImagesReply { missing, denied, unconfirmed, reply: Some(reply), ..Default::default() })
-        .await;
+    send(
+        sender,
+        NodeImagesReply { missing, denied, unconfirmed, reply: Some(reply), ..NodeImagesReply::default() },
+    )
+    .await;
 }
 
 async fn send_reply(sender: &mpsc::Sender<StreamData>, reply: Reply) {

@@ -40,6 +40,14 @@ async fn the_logs_of_all_tasks_are_merged_in_order() {
 
     assert_eq!(read(&mut client, "shop/web.2").await.unwrap().len(), 2);
     assert_eq!(read(&mut client, "shop/none").await.unwrap_err().code(), Code::NotFound);
+
+    // These agents ignore a pattern, as those of the previous release do.
+    let pattern = "^line 2".to_owned();
+    let search = LogsRequest { target: "shop/web.2".to_owned(), pattern, ..LogsRequest::default() };
+    let mut matches = client.logs(search).await.unwrap().into_inner();
+    let found = matches.message().await.unwrap().unwrap();
+    assert!(found.is_match && found.line.starts_with(b"line 2"), "{found:?}");
+    assert_eq!(matches.message().await.unwrap(), None);
 }
 
 /// Runs a command in a task, and returns its exit code.

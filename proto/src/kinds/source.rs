@@ -53,6 +53,9 @@ impl Source {
         if !self.error.is_empty() {
             return "unreadable";
         }
+        if self.main_stack().is_some_and(SourceStack::is_removed_after_deployment) {
+            return "removed";
+        }
         match self.main_stack().and_then(SourceStack::wanted) {
             Some(wanted) => &wanted.state,
             None => "new",
@@ -65,6 +68,13 @@ impl SourceStack {
     #[must_use]
     pub fn wanted(&self) -> Option<&SourceDeployment> {
         self.deployments.first()
+    }
+
+    /// Returns whether the wanted commit was deployed, and its services have been removed since.
+    #[must_use]
+    pub fn is_removed_after_deployment(&self) -> bool {
+        let state = self.wanted().and_then(SourceDeployment::state);
+        self.is_removed && matches!(state, Some(DeploymentState::Deployed | DeploymentState::Unchanged))
     }
 }
 

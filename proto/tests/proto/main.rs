@@ -6,6 +6,7 @@ mod containers;
 mod detach_keys;
 mod interact;
 mod lines;
+mod logs;
 mod neighbours;
 mod network_packing;
 mod plans;

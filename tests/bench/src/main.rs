@@ -19,6 +19,7 @@ mod history;
 mod idle;
 mod leader_kill;
 mod load;
+mod log_search;
 mod network;
 mod node;
 mod node_lost;
@@ -78,6 +79,8 @@ enum Benchmark {
     Scrape,
     /// CPU time and disk space that the history of measurements costs an agent with 100 containers
     History,
+    /// Time of `wharf logs --grep` in a log of 1 GB, compared with `grep` on the same files
+    LogSearch(log_search::LogSearchArgs),
     /// Time until Chromium shows the console's start page with 500 services, and the size of its first load
     Console,
     /// Time of the plan for 100 and for 1,000 new or updated services: with volumes, host paths, a chain of
@@ -182,6 +185,7 @@ fn main() -> anyhow::Result<()> {
         Benchmark::Idle(args) => idle::measure(&args, &dir, &mut report)?,
         Benchmark::Scrape => scrape::measure(&mut report),
         Benchmark::History => history::measure(&mut report),
+        Benchmark::LogSearch(args) => log_search::measure(&args, &mut report)?,
         Benchmark::Console => console::measure(&mut report),
         Benchmark::Plan => runtime()?.block_on(plan::measure(&mut report))?,
         Benchmark::Writes(args) => runtime()?.block_on(rates::writes(&args, &dir, &mut report))?,

@@ -31,6 +31,8 @@ fn every_page_works_in_a_browser() {
         match line.as_str() {
             "cut the power of a2" => cluster.cut_power(1),
             "add two controllers" => add_controllers(&mut cluster),
+            "cut off c1" => cluster.controller_host(0).disconnect(),
+            "connect c1" => cluster.controller_host(0).reconnect(),
             "kill c1" => cluster.kill_controller(0),
             "kill c2" => cluster.kill_controller(1),
             _ => {

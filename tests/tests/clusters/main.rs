@@ -77,6 +77,7 @@ mod machines;
 mod mass_loss;
 mod metrics;
 mod missing_data;
+mod missing_nodes;
 mod move_refusals;
 mod network_faults;
 mod network_repair;

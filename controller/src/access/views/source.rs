@@ -100,6 +100,12 @@ fn describe_held_builds(state: &State, name: &str, deployment: &model::Deploymen
     )
 }
 
+/// Returns whether the source has deployed services to a stack that has none any more.
+fn is_removed(state: &State, name: &str, stack: &model::SourceStack) -> bool {
+    stack.services.as_ref().is_some_and(|services| !services.is_empty())
+        && state.services_of(name).all(|service| service.removing)
+}
+
 /// Converts a source, without its secrets.
 fn convert_source(state: &State, source: &model::Source) -> v1::Source {
     // The name of the main stack is a prefix of the names of its previews, so the sorted map yields it first.
@@ -112,7 +118,13 @@ fn convert_source(state: &State, source: &model::Source) -> v1::Source {
             .rev()
             .map(|deployment| convert_deployment(state, name, stack, deployment))
             .collect(),
-        running: stack.running.as_deref().map(|running| convert_deployment(state, name, stack, running)),
+        running: match &stack.running {
+            Some(running) if !is_removed(state, name, stack) => {
+                Some(convert_deployment(state, name, stack, running))
+            }
+            _ => None,
+        },
+        is_removed: is_removed(state, name, stack),
         changes_by_hand: list_changes_by_hand(state, name, stack),
     });
     // Removed previews are listed only while their volumes are kept.

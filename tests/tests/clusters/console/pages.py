@@ -225,11 +225,18 @@ def read_logs(console):
         page.get_by_role("link", name="Download").click()
     lines = download.value.path().read_text().splitlines()
     assert any(line.endswith("shop/db.1 ready for connections") for line in lines) and not any("GET" in line for line in lines), lines
+    page.get_by_label("Search").fill("nowhere")
+    console.follow("Show", "button")
+    console.shows("#log-state", "No line matches")
     page.get_by_label("Time").select_option("between")
     page.get_by_label("To", exact=True).fill("2020-01-01T00:00")
     console.follow("Show", "button")
     console.shows("#log-state", "end of the log")
     expect(page.locator("#lines")).not_to_contain_text("ready")
+    for query, mistake in (("of=shop/db&range=between&since=9&until=5", "is after"), ("of=shop/db&" * 21, "at most 20")):
+        console.open(f"logs?{query}")
+        console.shows("#mistake", mistake)
+        expect(page.get_by_label("Search")).to_be_visible()
 
 
 def use_shell(console):
@@ -479,6 +486,13 @@ def check_viewer(browser):
 
 def lose_controllers(browser):
     """Open pages continue at another controller, and say when most are lost."""
+    with Console(browser, "test") as console:
+        console.open("logs?of=shop/db")
+        console.shows("#lines", "ready for connections")
+        request_fault("cut off c1")
+        expect(console.page.locator("#connection")).to_contain_text("outdated", timeout=5000)
+        request_fault("connect c1")
+        expect(console.page.locator("#connection")).to_be_empty(timeout=60000)
     request_fault("add two controllers")
     with Console(browser, "test") as console:
         page = console.page
@@ -492,6 +506,7 @@ def lose_controllers(browser):
         console.shows("main", "Controller c1 is unreachable")
         page.wait_for_load_state()
         request_fault("kill c2")
+        expect(page.locator("#connection")).to_contain_text("outdated", timeout=5000)
         console.shows("main", "The cluster has no leader")
         page.wait_for_load_state()
         console.process.kill()

@@ -1,7 +1,7 @@
 //! Links, states and lists of the objects that several pages show.
 
 use maud::{Markup, html};
-use wharf_model::{ContainerHealth, NodeState, TaskState};
+use wharf_model::{ContainerHealth, TaskState};
 pub(crate) use wharf_problems::judge_service;
 use wharf_proto::{
     display::{format_running, service_image, strip_digest, task_state},

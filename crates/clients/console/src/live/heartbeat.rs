@@ -18,16 +18,23 @@ const READ_TIMEOUT: Duration = Duration::from_millis(2500);
 
 /// Sends beats for ever.
 pub(super) async fn send_beats(visitor: &Visitor, mut output: Output) {
+    // Each refusal is an entry of the audit log, so none is repeated.
+    let mut is_refused = false;
     loop {
-        // A majority confirms each read before it is checked, so even a refusal shows that there is a quorum.
-        // Registries are the shortest list.
-        let read = timeout(READ_TIMEOUT, visitor.api().get(list_request(Kind::Registry))).await;
-        let has_quorum = match read {
-            Ok(Ok(_)) => true,
-            Ok(Err(status)) => !matches!(status.code(), Code::Unavailable | Code::Unknown | Code::Cancelled),
-            Err(_) => false,
-        };
+        let code = if is_refused { Code::Ok } else { confirm_quorum(visitor).await };
+        is_refused |= matches!(code, Code::PermissionDenied | Code::Unauthenticated);
+        let has_quorum = !matches!(code, Code::Unavailable | Code::Unknown | Code::Cancelled);
         output.send(PreEscaped(if has_quorum { "alive" } else { "no-quorum" }.to_owned())).await;
         sleep(INTERVAL).await;
+    }
+}
+
+/// Reads the shortest list, because a majority has to confirm each read. Returns the result's code.
+async fn confirm_quorum(visitor: &Visitor) -> Code {
+    let mut api = visitor.api();
+    match timeout(READ_TIMEOUT, api.get(list_request(Kind::Registry))).await {
+        Ok(Ok(_)) => Code::Ok,
+        Ok(Err(status)) => status.code(),
+        Err(_) => Code::Unavailable,
     }
 }

@@ -152,7 +152,7 @@ async fn open(
     try_join_all(calls).await
 }
 
-fn refuse_search(error: SearchError) -> Status {
+fn refuse_search(error: &SearchError) -> Status {
     Status::failed_precondition(error.to_string())
 }
 
@@ -258,7 +258,7 @@ impl Relay<'_> {
             tokio::select! {
                 next = entries.next() => match next {
                     Some((source, Ok(entry))) => {
-                        let is_new = self.sources[source].accept(&entry).map_err(refuse_search)?;
+                        let is_new = self.sources[source].accept(&entry).map_err(|error| refuse_search(&error))?;
                         if is_new && (shows_messages || !entry.is_message()) {
                             self.has_lines |= !entry.is_message();
                             lines.insert(lines.partition_point(|known| known.at <= entry.at), entry);
@@ -353,7 +353,7 @@ pub(crate) async fn read_as_text(
             return Ok(None);
         };
         let source = &mut sources[oldest];
-        source.progress.accept(&source.next).map_err(refuse_search)?;
+        source.progress.accept(&source.next).map_err(|error| refuse_search(&error))?;
         let entry = match source.rest.message().await? {
             Some(following) => std::mem::replace(&mut source.next, following),
             None => sources.swap_remove(oldest).next,

@@ -174,6 +174,9 @@ pub(super) fn render_progress(source: &Source, stack: &str) -> Markup {
     if !source.error.is_empty() {
         return render_state(Tone::Bad, "unreadable");
     }
+    if find_stack(source, stack).is_some_and(SourceStack::is_removed_after_deployment) {
+        return render_state(Tone::Quiet, "removed");
+    }
     match find_wanted(source, stack) {
         Some(wanted) => render_result(wanted),
         None => render_state(Tone::Busy, "new"),
