@@ -54,7 +54,8 @@ impl DataReturn {
         // The question can stay open, while the writes go on.
         let since = wharf_units::format_utc(std::time::UNIX_EPOCH + Duration::from_millis(self.taken));
         format!(
-            "Return {stack} to release {to} with its data, and set aside everything since {since}, at least {}?",
+            "Return {stack} to release {to} with its data, and set aside everything since {since}, \
+             at least {}?",
             self.describe_writes()
         )
     }

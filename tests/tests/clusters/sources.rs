@@ -436,3 +436,13 @@ fn a_repository_over_https_needs_the_authority_of_its_server() {
     cluster.run_line("source rm library");
     check_token_is_hidden(&cluster, &server);
 }
+
+#[test]
+fn a_removed_stack_runs_no_commit() {
+    let source = deploy_over_http();
+    let cluster = &source.cluster;
+    expect_result(cluster, &source.first, "deployed");
+    cluster.run_line("rm stack shop --yes");
+    cluster.wait_for_output("get sources", &["removed"]);
+    assert!(read_source(cluster)["stacks"][0]["running"].is_null());
+}

@@ -258,7 +258,8 @@ impl Relay<'_> {
             tokio::select! {
                 next = entries.next() => match next {
                     Some((source, Ok(entry))) => {
-                        let is_new = self.sources[source].accept(&entry).map_err(|error| refuse_search(&error))?;
+                        let accepted = self.sources[source].accept(&entry);
+                        let is_new = accepted.map_err(|error| refuse_search(&error))?;
                         if is_new && (shows_messages || !entry.is_message()) {
                             self.has_lines |= !entry.is_message();
                             lines.insert(lines.partition_point(|known| known.at <= entry.at), entry);

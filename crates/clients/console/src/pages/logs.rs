@@ -113,7 +113,9 @@ pub(super) async fn load(visitor: &Visitor, fields: &Fields) -> Result<View> {
             }
             button .primary { "Show" }
         }
-        @if let Some(mistake) = &mistake { p #mistake .card .problem .warning role="alert" { (mistake.message()) } }
+        @if let Some(mistake) = &mistake {
+            p #mistake .card .problem .warning role="alert" { (mistake.message()) }
+        }
         @if shows_lines {
             // A screen reader must not read each line of a busy log aloud.
             div #lines .screen role="log" aria-live="off" aria-label="Log lines" tabindex="0"

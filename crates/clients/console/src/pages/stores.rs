@@ -198,7 +198,9 @@ pub(super) async fn load_images(visitor: &Visitor, filter: &str) -> Result<View>
         });
     let list = html! {
         (list)
-        @if let Some(gap) = describe_missing_nodes(&missing_nodes, "images") { p .muted .more { "Note that " (gap) "." } }
+        @if let Some(gap) = describe_missing_nodes(&missing_nodes, "images") {
+            p .muted .more { "Note that " (gap) "." }
+        }
         @for (node, error) in &failures {
             p .muted .more { "The images of " (node) " are missing: " (error) }
         }
