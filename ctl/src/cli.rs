@@ -44,7 +44,7 @@ pub use auth::{
 pub use backup::{Backup, InspectFormat, Restore, RestoreOnMachine};
 pub use balance::{Rebalance, Switch};
 pub use cluster::{ContextCommand, ControllerCommand, NodeCommand, TokenCommand, TokenRole};
-pub use columns::{Column, FieldPath, ListOutput};
+pub use columns::{Column, FieldPath, ListArgs, ListOutput};
 pub use command::Command;
 pub use help::{HELP_ALL, build_full_parser, build_parser};
 pub use image::{

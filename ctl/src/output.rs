@@ -4,14 +4,14 @@ mod columns;
 mod jobs;
 mod rows;
 
-pub use columns::{print_columns, serialize_item, sort_items};
+pub use columns::{print_columns, print_items, serialize_item, sort_items};
 pub use jobs::{describe_next_run, describe_schedule, find_job_result, job_table, run_table};
 pub use rows::{fit_rows, format_value, object_table};
 pub use wharf_ctl_base::output::*;
 pub use wharf_proto::display::{format_bytes, format_cpus, service_image, strip_digest};
 
 use crate::{
-    cli::{Column, ComposeFileArgs, Format, ListOutput},
+    cli::{Column, ComposeFileArgs, Format, ListArgs, ListOutput},
     failure::{Failure, Result},
 };
 use serde::Serialize;
@@ -107,14 +107,14 @@ pub fn print_value(value: &impl Serialize, format: Format) -> Result<()> {
 /// If standard output cannot be written.
 pub fn print_list<T: Serialize>(
     items: &[T],
-    format: Format,
+    args: &ListArgs,
     headers: &[&str],
     create_row: impl Fn(&T) -> Vec<String>,
 ) -> Result<()> {
-    match format {
+    print_items(Vec::from_iter(items), args, serialize_item, |items, format| match format {
         Format::Json | Format::Yaml => print_value(&items, format),
         Format::Name => items
-            .iter()
+            .into_iter()
             .flat_map(|item| create_row(item).into_iter().take(1))
             .try_for_each(|name| print_name(&name)),
         Format::Table | Format::Wide => {
@@ -122,9 +122,13 @@ pub fn print_list<T: Serialize>(
             for item in items {
                 table.add_row(create_row(item));
             }
-            print_line(table.render().trim_end())
+            // Without headers, an empty list has no line.
+            match table.render().trim_end() {
+                "" => Ok(()),
+                text => print_line(text),
+            }
         }
-    }
+    })
 }
 
 /// Printer for objects that arrive over time: aligned table rows, one JSON document per line, YAML documents

@@ -1,8 +1,8 @@
 //! Arguments of `wharf user`, `wharf group`, `wharf permit`, `wharf quota` and `wharf auth`.
 
 use super::{
-    AccessTokenCommand, Admission, AuthLogin, Format, GivenRoles, Invitation, ProviderCommand, RuleCommand,
-    auth::parse_addresses,
+    AccessTokenCommand, Admission, AuthLogin, Format, GivenRoles, Invitation, ListArgs, ProviderCommand,
+    RuleCommand, auth::parse_addresses,
 };
 use clap::{
     Args, Subcommand,
@@ -10,13 +10,6 @@ use clap::{
 };
 use wharf_model::{AddressRange, Grant, StackPattern};
 use wharf_replicated::access::{Action, PRIVILEGE_KINDS};
-
-#[derive(Debug, Args)]
-pub struct ListAccess {
-    /// Output format
-    #[arg(short, long, default_value = "table", value_name = "FORMAT")]
-    pub output: Format,
-}
 
 #[derive(Debug, Args)]
 pub struct RoleChanges {
@@ -51,7 +44,7 @@ Example:
   wharf user reset ann")]
     Reset(Invitation),
     /// List users, including those who have logged in through a provider
-    Ls(ListAccess),
+    Ls(ListArgs),
     /// Change the roles, groups or addresses of a user
     #[command(after_help = "\
 Example:
@@ -102,7 +95,7 @@ Example:
         roles: Vec<Grant>,
     },
     /// List groups
-    Ls(ListAccess),
+    Ls(ListArgs),
     /// Change the roles of a group
     #[command(after_help = "\
 Example:
@@ -139,7 +132,7 @@ Example:
         allowed: Vec<String>,
     },
     /// List permits
-    Ls(ListAccess),
+    Ls(ListArgs),
     /// Take permits away; running containers keep their settings
     #[command(after_help = "\
 Example:
@@ -185,7 +178,7 @@ Example:
   wharf quota set team-a --stacks 'team-a-*' --cpus 8 --memory 16g")]
     Set(SetQuota),
     /// List quotas with their usage
-    Ls(ListAccess),
+    Ls(ListArgs),
     /// Show what each service uses of a quota
     Describe {
         /// Name of the quota
@@ -226,7 +219,11 @@ pub struct SetQuota {
 #[derive(Debug, Subcommand)]
 pub enum AuthCommand {
     /// Print your name and roles
-    Whoami(ListAccess),
+    Whoami {
+        /// Output format
+        #[arg(short, long, default_value = "table", value_name = "FORMAT")]
+        output: Format,
+    },
     /// Show what you may do; with an action, exit with 1 if you may not
     CanI(CanI),
     /// Log in with a one-time code or through a provider, and save a context

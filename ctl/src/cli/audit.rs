@@ -1,6 +1,6 @@
 //! Arguments of `wharf audit` and `wharf certificate`.
 
-use super::Format;
+use super::ListArgs;
 use clap::{Args, Subcommand, ValueEnum};
 use std::path::PathBuf;
 
@@ -127,9 +127,8 @@ Examples:
   wharf certificate ls -o json"
     )]
     Ls {
-        /// Output format
-        #[arg(short, long, default_value = "table", value_name = "FORMAT")]
-        output: Format,
+        #[command(flatten)]
+        list: ListArgs,
     },
     /// Refuse all certificates of an admin or a registry
     ///

@@ -1,6 +1,6 @@
 //! Arguments of the commands for logins: `wharf user add|reset` and `wharf auth login|token|provider|rule`.
 
-use super::access::ListAccess;
+use super::ListArgs;
 use anyhow::Context;
 use clap::{ArgGroup, Args, Subcommand};
 use std::{path::PathBuf, time::Duration};
@@ -114,7 +114,7 @@ Example:
         allow: Vec<AddressRange>,
     },
     /// List tokens, without their secrets
-    Ls(ListAccess),
+    Ls(ListArgs),
     /// Remove tokens; their certificates end at once
     #[command(after_help = "\
 Example:
@@ -150,7 +150,7 @@ Example:
   wharf auth provider set corp --lifetime 8h")]
     Set(ProviderSettings),
     /// List providers
-    Ls(ListAccess),
+    Ls(ListArgs),
     /// Remove providers, and end their logins
     #[command(after_help = "\
 Example:
@@ -215,7 +215,7 @@ Example:
         /// Name of the provider
         provider: String,
         #[command(flatten)]
-        list: ListAccess,
+        list: ListArgs,
     },
     /// Remove a rule, and end the logins that have one of its roles or groups
     #[command(after_help = "\

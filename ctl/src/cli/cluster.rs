@@ -1,6 +1,6 @@
 //! Arguments of `wharf node`, `controller`, `token` and `context`.
 
-use super::Format;
+use super::ListArgs;
 use clap::{Subcommand, ValueEnum};
 use std::{path::PathBuf, time::Duration};
 
@@ -8,9 +8,8 @@ use std::{path::PathBuf, time::Duration};
 pub enum NodeCommand {
     /// List nodes
     Ls {
-        /// Output format
-        #[arg(short, long, default_value = "table", value_name = "FORMAT")]
-        output: Format,
+        #[command(flatten)]
+        list: ListArgs,
     },
     /// Give a node no new tasks, except those whose data it has
     #[command(after_help = "\
@@ -173,9 +172,8 @@ Example:
 pub enum ControllerCommand {
     /// List controllers
     Ls {
-        /// Output format
-        #[arg(short, long, default_value = "table", value_name = "FORMAT")]
-        output: Format,
+        #[command(flatten)]
+        list: ListArgs,
     },
     /// Remove a controller from the cluster permanently
     ///
@@ -273,9 +271,8 @@ Example:
 pub enum ContextCommand {
     /// List contexts
     Ls {
-        /// Output format
-        #[arg(short, long, default_value = "table", value_name = "FORMAT")]
-        output: Format,
+        #[command(flatten)]
+        list: ListArgs,
     },
     /// Set the current context
     #[command(after_help = "\

@@ -1,14 +1,52 @@
-//! Values of `wharf get -o` and `--sort-by`, in the notation of kubectl.
+//! Options that all lists share, such as `-o` and `--sort-by`, in the notation of kubectl.
 
 use super::Format;
 use clap::{
-    Arg, ValueEnum,
+    Arg, Args, ValueEnum,
     builder::{EnumValueParser, PossibleValue, StringValueParser, TypedValueParser},
 };
 use serde_json::Value;
 use std::{ffi::OsStr, str::FromStr};
 
 const CUSTOM_COLUMNS: &str = "custom-columns=";
+
+// A doc comment here would become the help of the commands that flatten this.
+#[derive(Clone, Debug, Args)]
+pub struct ListArgs {
+    /// Output format, or custom-columns=HEADER:PATH,... with paths into the JSON
+    #[arg(short, long, default_value = "table", value_name = "FORMAT", value_parser = OutputParser)]
+    pub output: ListOutput,
+    /// Sort by the value at this path into the JSON, such as .name
+    #[arg(long, value_name = "PATH")]
+    pub sort_by: Option<FieldPath>,
+    /// Print tables without headers and totals
+    #[arg(long)]
+    pub no_headers: bool,
+}
+
+impl From<Format> for ListArgs {
+    fn from(format: Format) -> Self {
+        ListArgs { output: format.into(), sort_by: None, no_headers: false }
+    }
+}
+
+impl ListArgs {
+    /// Returns whether the chosen columns or the order need this field of the items.
+    pub fn needs_field(&self, field: &str) -> bool {
+        let mut paths = self.output.columns.iter().map(|column| &column.path).chain(&self.sort_by);
+        paths.any(|path| path.starts_with(field))
+    }
+
+    /// Returns the format whose details have to be fetched. The order may depend on details that are not
+    /// shown.
+    pub fn find_needed_format(&self) -> Format {
+        match self.output.format {
+            Format::Table if self.sort_by.is_some() => Format::Wide,
+            Format::Name if self.sort_by.is_some() => Format::Json,
+            format => format,
+        }
+    }
+}
 
 /// Path to values in the JSON of an object, such as `.addresses[*].address`.
 #[derive(Clone, Debug)]
@@ -81,7 +119,7 @@ impl FieldPath {
     }
 
     /// Returns whether the path begins with this field of the object.
-    pub fn starts_with(&self, field: &str) -> bool {
+    fn starts_with(&self, field: &str) -> bool {
         self.pointers.first().is_some_and(|pointer| pointer.split('/').nth(1) == Some(field))
     }
 }
@@ -93,7 +131,7 @@ pub struct Column {
     pub path: FieldPath,
 }
 
-/// Output format of `wharf get`.
+/// Output format of a list, with its chosen columns.
 #[derive(Clone, Debug)]
 pub struct ListOutput {
     /// `Json` if there are `columns`, because they show the values of that format.
@@ -121,7 +159,7 @@ fn parse_columns(text: &str) -> Result<ListOutput, ColumnError> {
 
 /// Parser of a [`ListOutput`]. Help and completion know the fixed formats through it.
 #[derive(Clone)]
-pub(super) struct OutputParser;
+struct OutputParser;
 
 impl TypedValueParser for OutputParser {
     type Value = ListOutput;

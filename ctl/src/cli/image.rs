@@ -1,6 +1,6 @@
 //! Arguments of `wharf image`.
 
-use super::Format;
+use super::{Format, ListArgs};
 use clap::{Args, Subcommand, ValueEnum};
 use std::path::PathBuf;
 
@@ -183,9 +183,8 @@ pub struct ListImages {
     pub local: bool,
     #[command(flatten)]
     pub nodes: NodeSelection,
-    /// Output format
-    #[arg(short, long, default_value = "table", value_name = "FORMAT")]
-    pub output: Format,
+    #[command(flatten)]
+    pub list: ListArgs,
 }
 
 /// Selection of nodes, for commands that also work without nodes.

@@ -1,6 +1,6 @@
 //! Arguments of `wharf network`.
 
-use super::{Format, store::parse_key_value};
+use super::{ListArgs, store::parse_key_value};
 use clap::{Args, Subcommand};
 use wharf_model::{AddressRange, Subnet};
 
@@ -14,9 +14,8 @@ pub enum NetworkCommand {
         /// Only list networks that have a subnet on this node
         #[arg(long)]
         node: Option<String>,
-        /// Output format
-        #[arg(short, long, default_value = "table", value_name = "FORMAT")]
-        output: Format,
+        #[command(flatten)]
+        list: ListArgs,
     },
     /// Print all fields of networks as JSON
     Inspect {

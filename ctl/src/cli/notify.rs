@@ -1,7 +1,7 @@
 //! Arguments of `wharf notify`. A *target* is a notification channel, such as a mail address, a chat or a
 //! webhook. A *silence* suppresses notifications about some problems for a time.
 
-use super::Format;
+use super::ListArgs;
 use clap::{Args, Subcommand, ValueEnum};
 use std::{path::PathBuf, time::Duration};
 use wharf_model::StackPattern;
@@ -35,9 +35,8 @@ Examples:
     /// List targets, and whether they accept their messages
     #[command(alias = "list")]
     Ls {
-        /// Output format
-        #[arg(short, long, default_value = "table", value_name = "FORMAT")]
-        output: Format,
+        #[command(flatten)]
+        list: ListArgs,
     },
     /// Send a test message to a target
     #[command(after_help = "\
@@ -78,9 +77,8 @@ Example:
     Unsilence(SilencedProblems),
     /// List silences
     Silences {
-        /// Output format
-        #[arg(short, long, default_value = "table", value_name = "FORMAT")]
-        output: Format,
+        #[command(flatten)]
+        list: ListArgs,
     },
 }
 

@@ -1,6 +1,6 @@
 //! Arguments of `wharf get`, `describe`, `logs`, `status` and `events`.
 
-use super::{FieldPath, Format, ListOutput, columns::OutputParser};
+use super::{Format, ListArgs};
 use clap::{
     Args,
     builder::{PossibleValue, PossibleValuesParser, TypedValueParser},
@@ -24,17 +24,10 @@ pub struct Get {
     /// Only list these objects; a stack stands for its services or tasks, and a service for its tasks
     #[arg(value_name = "NAME")]
     pub names: Vec<String>,
-    /// Output format, or custom-columns=HEADER:PATH,... with paths into the JSON
-    #[arg(short, long, default_value = "table", value_name = "FORMAT", value_parser = OutputParser)]
-    pub output: ListOutput,
-    /// Sort by the value at this path into the JSON, such as .created
-    #[arg(long, value_name = "PATH", conflicts_with = "watch")]
-    pub sort_by: Option<FieldPath>,
-    /// Print tables without headers and totals
-    #[arg(long)]
-    pub no_headers: bool,
+    #[command(flatten)]
+    pub list: ListArgs,
     /// After listing the objects, watch for changes
-    #[arg(short, long)]
+    #[arg(short, long, conflicts_with = "sort_by")]
     pub watch: bool,
     /// Include tasks that have ended
     #[arg(short, long)]
@@ -88,33 +81,13 @@ fn create_kind_parser() -> impl TypedValueParser<Value = &'static Description> {
 
 impl Get {
     /// Returns the arguments that list all objects of a kind.
-    pub fn all(kind: &'static Description, output: Format) -> Self {
+    pub fn all(kind: &'static Description, list: ListArgs) -> Self {
         let names = Vec::new();
         let stack = None;
         let service = None;
         let node = None;
         let (label, state) = (Vec::new(), Vec::new());
-        Get {
-            kind,
-            names,
-            output: output.into(),
-            sort_by: None,
-            no_headers: false,
-            watch: false,
-            all: false,
-            stack,
-            service,
-            node,
-            label,
-            state,
-            stale: false,
-        }
-    }
-
-    /// Returns whether the chosen columns or the order need this field of the objects.
-    pub fn needs_field(&self, field: &str) -> bool {
-        let mut paths = self.output.columns.iter().map(|column| &column.path).chain(&self.sort_by);
-        paths.any(|path| path.starts_with(field))
+        Get { kind, names, list, watch: false, all: false, stack, service, node, label, state, stale: false }
     }
 }
 

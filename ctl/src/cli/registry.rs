@@ -1,6 +1,6 @@
 //! Arguments of `wharf login` and `wharf registry`.
 
-use super::{Format, RegistryUserCommand};
+use super::{ListArgs, RegistryUserCommand};
 use clap::{Args, Subcommand};
 
 #[derive(Debug, Args)]
@@ -24,9 +24,8 @@ pub struct Login {
 pub enum RegistryCommand {
     /// List registries
     Ls {
-        /// Output format
-        #[arg(short, long, default_value = "table", value_name = "FORMAT")]
-        output: Format,
+        #[command(flatten)]
+        list: ListArgs,
     },
     /// Set the options of a registry
     ///

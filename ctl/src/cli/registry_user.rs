@@ -1,6 +1,6 @@
 //! Arguments of `wharf registry user`.
 
-use super::Format;
+use super::ListArgs;
 use clap::{Args, Subcommand};
 
 #[derive(Debug, Subcommand)]
@@ -28,9 +28,8 @@ Example:
         /// Registry [default: the registry of the context]
         #[arg(long, value_name = "HOST:PORT")]
         registry: Option<String>,
-        /// Output format
-        #[arg(short, long, default_value = "table", value_name = "FORMAT")]
-        output: Format,
+        #[command(flatten)]
+        list: ListArgs,
     },
     /// Replace the repositories that an account may use
     #[command(after_help = "\

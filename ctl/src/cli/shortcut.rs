@@ -1,8 +1,8 @@
 //! Shortcuts for users of docker, compose and kubectl. Each one expands to another command.
 
 use super::{
-    Apply, BuildImage, Command, ComposeFileArgs, Format, Get, ImageCommand, Inspect, ListImages, Logs,
-    PullImage, PushImage, Rm, RolloutCommand, Scale, Update,
+    Apply, BuildImage, Command, ComposeFileArgs, Format, Get, ImageCommand, Inspect, ListArgs, ListImages,
+    Logs, PullImage, PushImage, Rm, RolloutCommand, Scale, Update,
 };
 use clap::{Args, Subcommand};
 use std::path::PathBuf;
@@ -49,9 +49,8 @@ pub struct Ps {
     /// Print names only
     #[arg(short, long, conflicts_with = "output")]
     pub quiet: bool,
-    /// Output format
-    #[arg(short, long, default_value = "table", value_name = "FORMAT")]
-    pub output: Format,
+    #[command(flatten)]
+    pub list: ListArgs,
 }
 
 #[derive(Debug, Args)]
@@ -59,9 +58,8 @@ pub struct Ls {
     /// Print names only
     #[arg(short, long, conflicts_with = "output")]
     pub quiet: bool,
-    /// Output format
-    #[arg(short, long, default_value = "table", value_name = "FORMAT")]
-    pub output: Format,
+    #[command(flatten)]
+    pub list: ListArgs,
 }
 
 /// Subcommands of `wharf service`, with the names of those of `docker service`.
@@ -158,13 +156,13 @@ impl Shortcut {
     pub fn expand(self) -> Command {
         match self {
             Shortcut::Ps(args) => list_tasks(args),
-            Shortcut::Ls(args) => list(&STACKS, &args),
+            Shortcut::Ls(args) => list(&STACKS, args),
             Shortcut::Build(args) => Command::Image(ImageCommand::Build(args)),
             Shortcut::Pull(args) => Command::Image(ImageCommand::Pull(args)),
             Shortcut::Push(args) => Command::Image(ImageCommand::Push(args)),
             Shortcut::Images(args) => Command::Image(ImageCommand::Ls(args)),
             Shortcut::Service(command) => match command {
-                ServiceCommand::Ls(args) => list(&SERVICES, &args),
+                ServiceCommand::Ls(args) => list(&SERVICES, args),
                 ServiceCommand::Ps(args) => list_tasks(args),
                 ServiceCommand::Logs(args) => Command::Logs(args),
                 ServiceCommand::Inspect { services } => {
@@ -189,10 +187,10 @@ impl Shortcut {
                 ServiceCommand::Rm(args) => remove("service", args),
             },
             Shortcut::Stack(command) => match command {
-                StackCommand::Ls(args) => list(&STACKS, &args),
+                StackCommand::Ls(args) => list(&STACKS, args),
                 StackCommand::Ps(args) => list_tasks(args),
                 StackCommand::Services { stack } => {
-                    Command::Get(Get { stack: Some(stack), ..Get::all(&SERVICES, Format::Table) })
+                    Command::Get(Get { stack: Some(stack), ..Get::all(&SERVICES, Format::Table.into()) })
                 }
                 StackCommand::Deploy {
                     compose_files,
@@ -225,12 +223,16 @@ impl Shortcut {
 }
 
 fn list_tasks(args: Ps) -> Command {
-    let output = if args.quiet { Format::Name } else { args.output };
-    Command::Get(Get { names: args.names, all: args.all, ..Get::all(&TASKS, output) })
+    let list = apply_quiet(args.list, args.quiet);
+    Command::Get(Get { names: args.names, all: args.all, ..Get::all(&TASKS, list) })
 }
 
-fn list(kind: &'static Description, args: &Ls) -> Command {
-    Command::Get(Get::all(kind, if args.quiet { Format::Name } else { args.output }))
+fn list(kind: &'static Description, args: Ls) -> Command {
+    Command::Get(Get::all(kind, apply_quiet(args.list, args.quiet)))
+}
+
+fn apply_quiet(list: ListArgs, is_quiet: bool) -> ListArgs {
+    if is_quiet { ListArgs { output: Format::Name.into(), ..list } } else { list }
 }
 
 fn remove(kind: &str, args: RemoveArgs) -> Command {

@@ -4,7 +4,7 @@
 //! an additional stack for another branch of that repository. A *forge* is the Git hosting service, such as
 //! GitHub, to which the cluster reports the result for each commit.
 
-use super::Format;
+use super::ListArgs;
 use clap::{Args, Subcommand};
 use std::{path::PathBuf, time::Duration};
 use wharf_model::FORGES;
@@ -62,9 +62,8 @@ Example:
     },
     /// List sources
     Ls {
-        /// Output format
-        #[arg(short, long, default_value = "table", value_name = "FORMAT")]
-        output: Format,
+        #[command(flatten)]
+        list: ListArgs,
     },
     /// Show the commits, the whole error, the waiting plan and the keys of a source
     Show {

@@ -1,7 +1,7 @@
 //! Arguments of `wharf secret` and `config-object`. Secrets and configs are both files that the cluster
 //! stores, so they share most subcommands. A *recipient* is a public key of the encryption tool age.
 
-use super::Format;
+use super::ListArgs;
 use clap::{Args, Subcommand};
 use std::path::PathBuf;
 
@@ -40,18 +40,16 @@ Examples:
     Create(CreateFile),
     /// List secrets or configs
     Ls {
-        /// Output format
-        #[arg(short, long, default_value = "table", value_name = "FORMAT")]
-        output: Format,
+        #[command(flatten)]
+        list: ListArgs,
     },
     /// List secrets or configs by name, or print the content of a config
     Get {
         /// Names of the secrets or configs [default: all]
         #[arg(value_name = "NAME")]
         names: Vec<String>,
-        /// Output format
-        #[arg(short, long, default_value = "table", value_name = "FORMAT")]
-        output: Format,
+        #[command(flatten)]
+        list: ListArgs,
         /// Print only the content; not available for secrets
         #[arg(long)]
         content: bool,

@@ -1,6 +1,6 @@
 //! Arguments of `wharf volume`.
 
-use super::{Format, store::parse_key_value};
+use super::{ListArgs, store::parse_key_value};
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 
 /// Side of a conflict whose files stay.
@@ -23,9 +23,8 @@ pub enum VolumeCommand {
         /// List the deleted volumes that can still be brought back
         #[arg(long, conflicts_with = "node")]
         deleted: bool,
-        /// Output format
-        #[arg(short, long, default_value = "table", value_name = "FORMAT")]
-        output: Format,
+        #[command(flatten)]
+        list: ListArgs,
     },
     /// Print all fields of volumes as JSON
     Inspect {
@@ -99,9 +98,8 @@ Examples:
         /// Node that had the volume before a change to its standby [default: that of the volume]
         #[arg(long, value_name = "NODE")]
         node: Option<String>,
-        /// Output format
-        #[arg(short, long, default_value = "table", value_name = "FORMAT")]
-        output: Format,
+        #[command(flatten)]
+        list: ListArgs,
     },
     /// Store an encrypted copy of volumes in a repository now
     ///
@@ -149,9 +147,8 @@ Example:
     },
     /// List the snapshots, backups, restores, checks and moves that are running
     Jobs {
-        /// Output format
-        #[arg(short, long, default_value = "table", value_name = "FORMAT")]
-        output: Format,
+        #[command(flatten)]
+        list: ListArgs,
     },
     /// End a snapshot, backup, restore, check or move
     ///
@@ -176,9 +173,8 @@ Example:
         node: Option<String>,
         #[command(flatten)]
         repository: RepositoryArgs,
-        /// Output format
-        #[arg(short, long, default_value = "table", value_name = "FORMAT")]
-        output: Format,
+        #[command(flatten)]
+        list: ListArgs,
     },
     /// Replace the data of volumes by a snapshot or backup
     ///

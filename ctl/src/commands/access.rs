@@ -28,7 +28,7 @@ pub(super) async fn run_auth<'a>(
         AuthCommand::Token(command) => tokens::run(open_client()?, command).await,
         AuthCommand::Provider(command) => providers::run(open_client()?, command).await,
         AuthCommand::Rule(command) => providers::run_rule(open_client()?, command).await,
-        AuthCommand::Whoami(args) => rights::print_identity(open_client()?, args.output).await,
+        AuthCommand::Whoami { output } => rights::print_identity(open_client()?, output).await,
         AuthCommand::CanI(args) => rights::print_abilities(open_client()?, args).await,
     }
 }

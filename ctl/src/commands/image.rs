@@ -70,7 +70,7 @@ pub(crate) async fn run<'a>(
             None => transfer::pull(client, &args.name, args.platform.as_deref(), &args.registry).await,
         },
         ImageCommand::Ls(args) => match args.nodes.selected() {
-            Some(nodes) => nodes::list(open_client()?, nodes, args.output).await,
+            Some(nodes) => nodes::list(open_client()?, nodes, &args.list).await,
             None => list::list(client, args).await,
         },
         ImageCommand::Prune { all, unused_for, nodes, yes } => {

@@ -26,12 +26,12 @@ use wharf_proto::v1::{
 /// If the cluster rejects the request.
 pub(crate) async fn run(client: &Client, command: NetworkCommand, wait_timeout: Duration) -> Result<()> {
     match command {
-        NetworkCommand::Ls { stack, node, output } => {
+        NetworkCommand::Ls { stack, node, list } => {
             let request = GetRequest {
                 node: node.unwrap_or_default(),
                 ..crate::names::select_stack(Kind::Network, stack.unwrap_or_default())
             };
-            lists::list(client, &request, output).await
+            lists::list(client, &request, &list).await
         }
         NetworkCommand::Inspect { names } => {
             let request = GetRequest { names, ..list_request(Kind::Network) };

@@ -22,7 +22,7 @@ use wharf_proto::{
 /// If the cluster rejects the request.
 pub(crate) async fn run(client: &Client, command: RegistryCommand) -> Result<()> {
     match command {
-        RegistryCommand::Ls { output } => lists::list(client, &list_request(Kind::Registry), output).await,
+        RegistryCommand::Ls { list: args } => lists::list(client, &list_request(Kind::Registry), &args).await,
         RegistryCommand::Set(args) => set(client, args).await,
         RegistryCommand::Replace(args) => replace::replace(client, &args).await,
         RegistryCommand::User(command) => user::run(client, command).await,

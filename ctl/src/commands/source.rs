@@ -58,8 +58,8 @@ struct StartedDeployment {
 /// If the cluster rejects the request, or the deployment fails.
 pub(crate) async fn run(client: &Client, command: SourceCommand, wait_timeout: Duration) -> Result<()> {
     let started = match command {
-        SourceCommand::Ls { output } => {
-            return lists::list(client, &list_request(Kind::Source), output).await;
+        SourceCommand::Ls { list: args } => {
+            return lists::list(client, &list_request(Kind::Source), &args).await;
         }
         SourceCommand::Show { name, show_values } => return show(client, &name, show_values).await,
         SourceCommand::Rm { name } => return remove(client, name).await,

@@ -2,7 +2,7 @@
 //! are the same as for `config-object`; without a subcommand, `wharf config` prints the Compose file.
 
 use crate::{
-    cli::{CreateFile, Format, Recipient, SecretCommand, StoredFileCommand},
+    cli::{CreateFile, Format, ListArgs, Recipient, SecretCommand, StoredFileCommand},
     client::{Client, list_request, request_id},
     failure::{Failure, Result},
     operations::removal::remove_object,
@@ -51,12 +51,12 @@ async fn print_recipient(client: &Client, args: Recipient) -> Result<()> {
 pub(crate) async fn run(client: &Client, kind: FileKind, command: StoredFileCommand) -> Result<()> {
     match command {
         StoredFileCommand::Create(args) => create(client, kind, args).await,
-        StoredFileCommand::Ls { output } => {
-            lists::list(client, &list_request(describe(kind).kind), output).await
+        StoredFileCommand::Ls { list: args } => {
+            lists::list(client, &list_request(describe(kind).kind), &args).await
         }
         StoredFileCommand::Get { names, content: true, .. } => print_content(client, kind, names).await,
-        StoredFileCommand::Get { names, output, .. } => list_by_name(client, kind, names, output).await,
-        StoredFileCommand::Inspect { names } => list_by_name(client, kind, names, Format::Json).await,
+        StoredFileCommand::Get { names, list, .. } => list_by_name(client, kind, names, &list).await,
+        StoredFileCommand::Inspect { names } => list_by_name(client, kind, names, &Format::Json.into()).await,
         StoredFileCommand::Rm { names } => {
             for name in names {
                 remove_object(client, describe(kind), &name).await?;
@@ -107,9 +107,9 @@ async fn report_earlier_content(client: &Client, kind: FileKind, name: String) {
     }
 }
 
-async fn list_by_name(client: &Client, kind: FileKind, names: Vec<String>, format: Format) -> Result<()> {
+async fn list_by_name(client: &Client, kind: FileKind, names: Vec<String>, args: &ListArgs) -> Result<()> {
     let request = GetRequest { names, ..list_request(describe(kind).kind) };
-    output::print_objects(&client.get(&request).await?, format)
+    lists::list(client, &request, args).await
 }
 
 /// Prints the unmodified content of a config.

@@ -12,7 +12,7 @@ mod deleted;
 mod jobs;
 
 use crate::{
-    cli::{Format, VolumeCommand},
+    cli::{Format, ListArgs, VolumeCommand},
     client::{Client, into_volumes, list_request, request_id},
     failure::Result,
     output::{self, print_line},
@@ -40,13 +40,15 @@ use wharf_proto::v1::{
 /// If the cluster rejects the request.
 pub(crate) async fn run(client: &Client, command: VolumeCommand, wait_timeout: Duration) -> Result<()> {
     match command {
-        VolumeCommand::Ls { stack, deleted: true, output, .. } => deleted::list(client, stack, output).await,
-        VolumeCommand::Ls { stack, node, deleted: false, output } => {
+        VolumeCommand::Ls { stack, deleted: true, list: args, .. } => {
+            deleted::list(client, stack, &args).await
+        }
+        VolumeCommand::Ls { stack, node, deleted: false, list: args } => {
             let request = GetRequest {
                 node: node.unwrap_or_default(),
                 ..crate::names::select_stack(Kind::Volume, stack.unwrap_or_default())
             };
-            list(client, &request, output).await
+            list(client, &request, &args).await
         }
         VolumeCommand::Inspect { names } => {
             let request = GetRequest { names, ..list_request(Kind::Volume) };
@@ -83,8 +85,8 @@ pub(crate) async fn run(client: &Client, command: VolumeCommand, wait_timeout: D
             choice::use_copy(client, name, node, snapshot, force).await
         }
         VolumeCommand::Snapshot { copy, name } => copies::create_snapshot(client, copy, name).await,
-        VolumeCommand::Snapshots { volumes, node, output } => {
-            copies::list_snapshots(client, volumes, node, output).await
+        VolumeCommand::Snapshots { volumes, node, list: args } => {
+            copies::list_snapshots(client, volumes, node, &args).await
         }
         VolumeCommand::Backup { copy, repository, resume, new_repository } => {
             let flags = VolumeJobRequest { resume, new_repository, ..VolumeJobRequest::default() };
@@ -92,10 +94,10 @@ pub(crate) async fn run(client: &Client, command: VolumeCommand, wait_timeout: D
         }
         VolumeCommand::Check { volumes, repository } => copies::check(client, volumes, repository).await,
         VolumeCommand::Resolve { name, keep } => conflicts::resolve(client, name, keep).await,
-        VolumeCommand::Jobs { output } => jobs::list(client, output).await,
+        VolumeCommand::Jobs { list: args } => jobs::list(client, &args).await,
         VolumeCommand::Cancel { id } => jobs::cancel(client, id).await,
-        VolumeCommand::Backups { volumes, of, node, repository, output } => {
-            copies::list_backups(client, volumes, of, node, repository, output).await
+        VolumeCommand::Backups { volumes, of, node, repository, list: args } => {
+            copies::list_backups(client, volumes, of, node, repository, &args).await
         }
         VolumeCommand::Restore(args) => copies::restore(client, args, wait_timeout).await,
         VolumeCommand::Rm { names, snapshot: Some(snapshot), node, yes, .. } => {
@@ -116,13 +118,13 @@ pub(crate) async fn run(client: &Client, command: VolumeCommand, wait_timeout: D
 
 /// Prints volumes. Below a table, it also tells what CSI volumes wait for, which backups need attention, and
 /// which snapshots, backups or moves are running.
-async fn list(client: &Client, request: &GetRequest, format: Format) -> Result<()> {
+async fn list(client: &Client, request: &GetRequest, args: &ListArgs) -> Result<()> {
     let mut objects = client.get(request).await?;
-    if format != Format::Name {
+    if args.find_needed_format() != Format::Name {
         add_sizes(client, &mut objects).await;
     }
-    lists::print_list(&objects, format)?;
-    if matches!(format, Format::Table | Format::Wide) {
+    lists::print_chosen(objects.clone(), args)?;
+    if matches!(args.output.format, Format::Table | Format::Wide) {
         let volumes = into_volumes(objects.clone());
         csi::print_messages(objects);
         volumes.iter().for_each(backup_trouble::print_backup_trouble);

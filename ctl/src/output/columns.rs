@@ -1,8 +1,8 @@
 //! Sorts lists, and builds tables, by paths into the JSON of their items.
 
-use super::{Table, print_line};
+use super::{Table, hide_headers, print_line};
 use crate::{
-    cli::{Column, FieldPath},
+    cli::{Column, FieldPath, Format, ListArgs},
     failure::{Failure, Result},
 };
 use serde_json::Value;
@@ -17,6 +17,28 @@ const NONE: &str = "<none>";
 /// If it cannot be serialised.
 pub fn serialize_item<T: serde::Serialize>(item: &T) -> Result<Value> {
     serde_json::to_value(item).map_err(|error| Failure::failed(error.to_string()))
+}
+
+/// Prints a list in the chosen order. `print` gets the items, unless the user has chosen columns. `convert`
+/// returns the JSON of an item.
+///
+/// # Errors
+/// If an item cannot be converted, or standard output cannot be written.
+pub fn print_items<T>(
+    items: Vec<T>,
+    args: &ListArgs,
+    convert: impl Fn(&T) -> Result<Value>,
+    print: impl FnOnce(Vec<T>, Format) -> Result<()>,
+) -> Result<()> {
+    if args.no_headers {
+        hide_headers();
+    }
+    let items = sort_items(items, args.sort_by.as_ref(), &convert)?;
+    if args.output.columns.is_empty() {
+        print(items, args.output.format)
+    } else {
+        print_columns(&items, &args.output.columns, convert)
+    }
 }
 
 /// Sorts items by the value at `path`, in ascending order. Items without a value come first.

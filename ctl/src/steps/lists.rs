@@ -1,7 +1,7 @@
 //! Lists the objects of one kind, for the subcommands `ls`.
 
 use crate::{
-    cli::Format,
+    cli::{Format, ListArgs},
     client::Client,
     failure::Result,
     names::{self, ResolvedName},
@@ -27,8 +27,16 @@ pub(crate) async fn full_name(client: &Client, kind: Kind, name: &str) -> Result
 ///
 /// # Errors
 /// If the request fails.
-pub(crate) async fn list(client: &Client, request: &GetRequest, format: Format) -> Result<()> {
-    print_list(&client.get(request).await?, format)
+pub(crate) async fn list(client: &Client, request: &GetRequest, args: &ListArgs) -> Result<()> {
+    print_chosen(client.get(request).await?, args)
+}
+
+/// Prints objects with the chosen order and columns.
+///
+/// # Errors
+/// If standard output cannot be written.
+pub(crate) fn print_chosen(objects: Vec<Object>, args: &ListArgs) -> Result<()> {
+    output::print_items(objects, args, output::to_json, |objects, format| print_list(&objects, format))
 }
 
 /// Prints objects. For an empty table, prints a message to standard error.

@@ -190,6 +190,15 @@ fn scripts_choose_columns_and_their_order() {
         "a2 --no-headers -o custom-columns=A:.description.runtimes[*],B:.description.runtimes[1],C:.x";
     assert_eq!(run(lists).expect_success(), "crun,runc  runc  <none>\n");
     assert!(run("--no-headers").expect_success().starts_with("a10  ready"));
+    // The commands `ls` have the same options, also for items that are no objects of the cluster.
+    let choose = |noun: &str| {
+        cluster.run(&[noun, "ls", "-o", "custom-columns=NAME:.name", "--sort-by", ".name", "--no-headers"])
+    };
+    assert_eq!(choose("node").expect_success(), "a2\na3\na10\n");
+    assert_eq!(
+        choose("context").expect_success(),
+        cluster.run(&["context", "ls", "-o", "name"]).expect_success()
+    );
     assert!(run("--sort-by .typo").err.contains("no object has a value"));
     run("-o custom-columns=.name").expect_failure(2, &["NAME:.name"]);
     run("--sort-by .ports[?(@.target==80)]").expect_failure(2, &["is not a path"]);

@@ -29,7 +29,7 @@ pub(crate) async fn run(client: &Client, command: GroupCommand) -> Result<()> {
         GroupCommand::Ls(args) => {
             let groups = accounts::list(client, AccessKind::Group).await?;
             let accounts = accounts::list(client, AccessKind::Account).await?;
-            records::print(&groups, args.output, &["NAME", "ROLES", "MEMBERS"], |group| {
+            records::print(&groups, &args, &["NAME", "ROLES", "MEMBERS"], |group| {
                 let is_member = |record: &&AccessRecord| match &record.value {
                     Some(Value::Account(account)) => account.groups.contains(&group.name),
                     _ => false,

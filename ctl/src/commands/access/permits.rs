@@ -17,7 +17,7 @@ pub(crate) async fn run(client: &Client, command: PermitCommand) -> Result<()> {
     match command {
         PermitCommand::Ls(args) => {
             let permits = accounts::list(client, AccessKind::Permit).await?;
-            records::print(&permits, args.output, &["STACKS", "ALLOWED"], |permit| {
+            records::print(&permits, &args, &["STACKS", "ALLOWED"], |permit| {
                 vec![get_allowed(permit).join(", ")]
             })
         }

@@ -3,10 +3,10 @@
 
 use super::{invitations::find_url, records};
 use crate::{
-    cli::{Format, ProviderCommand, ProviderSettings, RuleCommand},
+    cli::{Format, ListArgs, ProviderCommand, ProviderSettings, RuleCommand},
     client::Client,
     failure::{Failure, Result},
-    output::{Table, advise_wharf, print_line, print_value},
+    output::{Table, advise_wharf, print_items, print_line, print_value, serialize_item},
     steps::accounts,
 };
 use std::{collections::BTreeMap, time::Duration};
@@ -39,7 +39,7 @@ pub(super) async fn run(client: &Client, command: ProviderCommand) -> Result<()>
             let providers = accounts::list(client, AccessKind::Provider).await?;
             records::print(
                 &providers,
-                args.output,
+                &args,
                 &["NAME", "FOR", "ISSUER", "CLIENT ID", "LIFETIME", "RULES"],
                 |record| {
                     let Some(Value::Provider(provider)) = &record.value else { return Vec::new() };
@@ -158,7 +158,7 @@ pub(super) async fn run_rule(client: &Client, command: RuleCommand) -> Result<()
         }
         RuleCommand::Ls { provider, list } => {
             let (_, provider) = find(client, &provider).await?;
-            print_rules(&provider.rules, list.output)
+            print_rules(&provider.rules, &list)
         }
         RuleCommand::Rm { provider: name, number } => {
             let (record, mut provider) = find(client, &name).await?;
@@ -175,23 +175,32 @@ pub(super) async fn run_rule(client: &Client, command: RuleCommand) -> Result<()
     }
 }
 
-fn print_rules(rules: &[LoginRule], format: Format) -> Result<()> {
-    match format {
-        Format::Json | Format::Yaml => print_value(&rules, format),
-        Format::Name => (1..=rules.len()).try_for_each(|number| print_line(&number.to_string())),
-        Format::Table | Format::Wide => {
-            let mut table = Table::new(&["NUMBER", "CLAIMS", "ROLES", "GROUPS"]);
-            for (index, rule) in rules.iter().enumerate() {
-                table.add_row(vec![
-                    (index + 1).to_string(),
-                    format_claims(rule),
-                    rule.roles.join(", "),
-                    rule.groups.join(", "),
-                ]);
+fn print_rules(rules: &[LoginRule], args: &ListArgs) -> Result<()> {
+    // A rule keeps its number in any order, because `rule rm` takes that.
+    let numbered = Vec::from_iter(rules.iter().enumerate());
+    print_items(
+        numbered,
+        args,
+        |(_, rule)| serialize_item(rule),
+        |rules, format| match format {
+            Format::Json | Format::Yaml => {
+                print_value(&Vec::from_iter(rules.iter().map(|(_, rule)| rule)), format)
             }
-            print_line(table.render().trim_end())
-        }
-    }
+            Format::Name => rules.iter().try_for_each(|(index, _)| print_line(&(index + 1).to_string())),
+            Format::Table | Format::Wide => {
+                let mut table = Table::new(&["NUMBER", "CLAIMS", "ROLES", "GROUPS"]);
+                for (index, rule) in rules {
+                    table.add_row(vec![
+                        (index + 1).to_string(),
+                        format_claims(rule),
+                        rule.roles.join(", "),
+                        rule.groups.join(", "),
+                    ]);
+                }
+                print_line(table.render().trim_end())
+            }
+        },
+    )
 }
 
 fn format_claims(rule: &LoginRule) -> String {

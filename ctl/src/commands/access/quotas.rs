@@ -56,7 +56,7 @@ pub(crate) async fn run(client: &Client, command: QuotaCommand) -> Result<()> {
             let quotas = accounts::list(client, AccessKind::Quota).await?;
             records::print(
                 &quotas,
-                args.output,
+                &args,
                 &["NAME", "STACKS", "CPUS", "MEMORY", "TASKS", "PORTS"],
                 |record| {
                     let quota = get_quota(record);

@@ -2,7 +2,7 @@
 //! identity provider as such a record, with a name and a version.
 
 use crate::{
-    cli::{Format, RoleChanges},
+    cli::{ListArgs, RoleChanges},
     client::{Client, request_id},
     failure::{Failure, NOT_FOUND, Result},
     output::{advise_wharf, print_line, print_list},
@@ -40,11 +40,11 @@ pub(super) async fn remove(client: &Client, kind: AccessKind, name: &str) -> Res
 /// Prints records. `create_row` returns the cells after the name.
 pub(super) fn print(
     records: &[AccessRecord],
-    format: Format,
+    args: &ListArgs,
     headers: &[&str],
     create_row: impl Fn(&AccessRecord) -> Vec<String>,
 ) -> Result<()> {
-    print_list(records, format, headers, |record| [vec![record.name.clone()], create_row(record)].concat())
+    print_list(records, args, headers, |record| [vec![record.name.clone()], create_row(record)].concat())
 }
 
 /// Adds entries to a list and removes others. Removing an entry that is not in the list is an error: after a

@@ -53,7 +53,7 @@ pub(super) async fn run(client: &Client, command: AccessTokenCommand) -> Result<
         AccessTokenCommand::Ls(args) => {
             let mut tokens = accounts::list(client, AccessKind::Account).await?;
             tokens.retain(|record| get_token(record).is_some());
-            records::print(&tokens, args.output, &["NAME", "ROLES", "GROUPS", "EXPIRES"], |record| {
+            records::print(&tokens, &args, &["NAME", "ROLES", "GROUPS", "EXPIRES"], |record| {
                 get_token(record).map_or_else(Vec::new, |token| {
                     vec![
                         token.roles.join(", "),

@@ -25,7 +25,7 @@ pub(crate) async fn run(client: &Client, command: UserCommand) -> Result<()> {
         UserCommand::Ls(args) => {
             let mut users = accounts::list(client, AccessKind::Account).await?;
             users.retain(|record| get_user(record).is_some());
-            records::print(&users, args.output, &["NAME", "ROLES", "GROUPS", "STATE"], |record| {
+            records::print(&users, &args, &["NAME", "ROLES", "GROUPS", "STATE"], |record| {
                 get_user(record).map_or_else(Vec::new, |user| {
                     vec![user.roles.join(", "), user.groups.join(", "), describe_state(user)]
                 })

@@ -6,10 +6,10 @@
 //!   that has no certificate of the new CA by then is *locked out*.
 
 use crate::{
-    cli::{CertificateCommand, Format, RevocableRole},
+    cli::{CertificateCommand, Format, ListArgs, RevocableRole},
     client::{Client, request_id},
     failure::{Failure, Result},
-    output::{Table, advise_wharf, print_line, print_value, time::format_age},
+    output::{Table, advise_wharf, print_items, print_line, print_value, serialize_item, time::format_age},
     prompts::confirm,
     steps::routes::fetch_certificates,
     stored_files::read_text,
@@ -61,7 +61,7 @@ pub(crate) async fn run(client: &Client, command: CertificateCommand) -> Result<
             }
             pem => print_line(pem),
         },
-        CertificateCommand::Ls { output } => print_certificates(client, &list(client).await?, output),
+        CertificateCommand::Ls { list: args } => list(client, &args).await,
         CertificateCommand::Revoke { role, name, force, yes } => {
             let advise = |command: &str| {
                 Err(Failure::usage(format!(
@@ -110,8 +110,14 @@ pub(crate) async fn run(client: &Client, command: CertificateCommand) -> Result<
     }
 }
 
-async fn list(client: &Client) -> Result<Certificates> {
-    client.call_certificates(async |mut api| api.list_certificates(ListCertificatesRequest {}).await).await
+async fn list(client: &Client, args: &ListArgs) -> Result<()> {
+    let mut certificates: Certificates = client
+        .call_certificates(async |mut api| api.list_certificates(ListCertificatesRequest {}).await)
+        .await?;
+    print_items(std::mem::take(&mut certificates.identities), args, serialize_item, |identities, format| {
+        certificates.identities = identities;
+        print_certificates(client, &certificates, format)
+    })
 }
 
 fn print_certificates(client: &Client, certificates: &Certificates, format: Format) -> Result<()> {

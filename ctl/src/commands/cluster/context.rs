@@ -4,7 +4,7 @@
 mod docker;
 
 use crate::{
-    cli::{ContextCommand, Format},
+    cli::{ContextCommand, ListArgs},
     client::Client,
     contexts::Contexts,
     failure::{Failure, Result, format_error},
@@ -33,7 +33,7 @@ pub(crate) async fn run<'a>(
     }
     let contexts = Contexts::open()?;
     match command {
-        ContextCommand::Ls { output } => list(&contexts, output),
+        ContextCommand::Ls { list: args } => list(&contexts, &args),
         ContextCommand::Use { name } => {
             // Fails if the context does not exist.
             contexts.load(&name)?;
@@ -116,7 +116,7 @@ struct ContextOutput {
     problem: Option<String>,
 }
 
-fn list(contexts: &Contexts, format: Format) -> Result<()> {
+fn list(contexts: &Contexts, args: &ListArgs) -> Result<()> {
     let settings = contexts.settings()?;
     let mut all = Vec::new();
     for name in contexts.names()? {
@@ -128,7 +128,7 @@ fn list(contexts: &Contexts, format: Format) -> Result<()> {
         let registry = settings.registries.get(&name).cloned();
         all.push(ContextOutput { name, current, addresses, registry, problem });
     }
-    output::print_list(&all, format, &["NAME", "CURRENT", "CONTROLLERS", "REGISTRY"], |context| {
+    output::print_list(&all, args, &["NAME", "CURRENT", "CONTROLLERS", "REGISTRY"], |context| {
         let current = if context.current { "*" } else { "" };
         let addresses = context.problem.clone().unwrap_or_else(|| context.addresses.join(","));
         vec![

@@ -19,8 +19,8 @@ use wharf_proto::v1::{
 /// If the cluster rejects the request.
 pub(crate) async fn run(client: &Client, command: ControllerCommand) -> Result<()> {
     match command {
-        ControllerCommand::Ls { output } => {
-            lists::list(client, &list_request(Kind::Controller), output).await
+        ControllerCommand::Ls { list: args } => {
+            lists::list(client, &list_request(Kind::Controller), &args).await
         }
         ControllerCommand::Rm { controller, force, yes } => {
             confirm(&format!("Remove controller {controller} from the cluster?"), yes).await?;

@@ -43,7 +43,7 @@ async fn advise_on_return(client: &Client, node: &str) -> String {
 /// If the cluster rejects the request.
 pub(crate) async fn run(client: &Client, command: NodeCommand, limit: WaitLimit) -> Result<()> {
     match command {
-        NodeCommand::Ls { output } => lists::list(client, &list_request(Kind::Node), output).await,
+        NodeCommand::Ls { list: args } => lists::list(client, &list_request(Kind::Node), &args).await,
         NodeCommand::Cordon { node } => {
             set_availability(client, &node, "cordoned", /* is_paced */ false).await?;
             print_line(&format!(

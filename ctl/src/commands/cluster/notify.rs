@@ -26,15 +26,15 @@ use wharf_proto::v1::{
 pub(crate) async fn run(client: &Client, command: NotifyCommand) -> Result<()> {
     match command {
         NotifyCommand::Add(args) => add(client, args).await,
-        NotifyCommand::Ls { output } => {
+        NotifyCommand::Ls { list: args } => {
             let targets =
                 call(client, async |mut api| api.list_targets(ListNotifyRequest {}).await).await?.targets;
-            if targets.is_empty() && output == Format::Table {
+            if targets.is_empty() && args.output.format == Format::Table && !args.no_headers {
                 return print_line("there are no targets; to add one: wharf notify add NAME URL");
             }
             print_list(
                 &targets,
-                output,
+                &args,
                 &["NAME", "SERVICE", "OWNER", "GETS", "WAITING", "STATE"],
                 describe_target,
             )
@@ -58,14 +58,9 @@ pub(crate) async fn run(client: &Client, command: NotifyCommand) -> Result<()> {
             set_silence(client, problems, 0).await?;
             print_line("the silence has ended")
         }
-        NotifyCommand::Silences { output } => {
+        NotifyCommand::Silences { list: args } => {
             let list = call(client, async |mut api| api.list_silences(ListNotifyRequest {}).await).await?;
-            print_list(
-                &list.silences,
-                output,
-                &["PROBLEM", "STACK", "NODE", "ENDS", "USER"],
-                describe_silence,
-            )
+            print_list(&list.silences, &args, &["PROBLEM", "STACK", "NODE", "ENDS", "USER"], describe_silence)
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Lists and prunes the images on nodes. An empty list of `nodes` stands for all ready nodes.
 
 use crate::{
-    cli::Format,
+    cli::{Format, ListArgs},
     client::Client,
     failure::Result,
     output::{self, Table, format_bytes, print_line, print_name},
@@ -34,7 +34,7 @@ struct NodeImage {
 ///
 /// # Errors
 /// If no controller responds, or a node fails.
-pub(crate) async fn list(client: &Client, nodes: &[String], format: Format) -> Result<()> {
+pub(crate) async fn list(client: &Client, nodes: &[String], args: &ListArgs) -> Result<()> {
     let mut found = Vec::new();
     let listed = for_each_reply(client, nodes, What::List(ListNodeImages {}), |node, reply| {
         if let Reply::Images(list) = reply {
@@ -52,6 +52,12 @@ pub(crate) async fn list(client: &Client, nodes: &[String], format: Format) -> R
     })
     .await;
     found.sort_by(|a, b| (&a.node, &a.name).cmp(&(&b.node, &b.name)));
+    output::print_items(found, args, output::serialize_item, print_images)?;
+    // If a node has failed, the images of the others are printed before the error.
+    listed
+}
+
+fn print_images(found: Vec<NodeImage>, format: Format) -> Result<()> {
     match format {
         Format::Json | Format::Yaml => output::print_value(&found, format)?,
         Format::Name => found.iter().try_for_each(|image| print_name(&image.name))?,
@@ -73,8 +79,7 @@ pub(crate) async fn list(client: &Client, nodes: &[String], format: Format) -> R
             write!(stdout().lock(), "{}", table.render())?;
         }
     }
-    // If a node has failed, the images of the others are printed before the error.
-    listed
+    Ok(())
 }
 
 /// Removes unused images and layers from nodes.

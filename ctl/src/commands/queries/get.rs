@@ -23,7 +23,7 @@ use wharf_proto::{
 /// # Errors
 /// If the request fails, or a name is unknown.
 pub(crate) async fn get(client: &Client, args: Get) -> Result<()> {
-    if args.no_headers {
+    if args.list.no_headers {
         output::hide_headers();
     }
     match list_or_watch(client, args).await {
@@ -56,7 +56,7 @@ async fn list_or_watch(client: &Client, args: Get) -> Result<()> {
                 "images cannot be selected by name or watched; to list them, use: wharf image ls",
             ));
         }
-        return crate::steps::images::list::list_context_registry(client, &args).await;
+        return crate::steps::images::list::list_context_registry(client, &args.list).await;
     }
     let kind = args.kind.kind;
     let lists_jobs = *args.kind == JOBS;
@@ -69,13 +69,13 @@ async fn list_or_watch(client: &Client, args: Get) -> Result<()> {
         }
         // A watch follows a single request, so no other request may remain after `pop`.
         return match requests.pop() {
-            Some(request) if requests.is_empty() => watch(client, request, args.output, &filters).await,
+            Some(request) if requests.is_empty() => watch(client, request, args.list.output, &filters).await,
             _ => Err(Failure::usage(
                 "--watch accepts the names of several tasks, but only one stack or service",
             )),
         };
     }
-    let format = args.output.format;
+    let format = args.list.output.format;
     // The column STATE is only added on a terminal or on request, so that scripts get the columns that they
     // know.
     let shows_states = matches!(format, Format::Table | Format::Wide)
@@ -89,20 +89,20 @@ async fn list_or_watch(client: &Client, args: Get) -> Result<()> {
     // These values come from the nodes, so they are only requested if they are needed.
     if !args.stale && !objects.is_empty() {
         match kind {
-            Kind::Volume if format != Format::Name || args.sort_by.is_some() => {
+            Kind::Volume if args.list.find_needed_format() != Format::Name => {
                 crate::steps::volumes::sizes::add_sizes(client, &mut objects).await;
             }
             Kind::Node | Kind::Service | Kind::Task
-                if (format == Format::Wide && !lists_jobs) || args.needs_field("used") =>
+                if (format == Format::Wide && !lists_jobs) || args.list.needs_field("used") =>
             {
                 amounts::add_usage(client, kind, &mut objects).await;
             }
             _ => {}
         }
     }
-    let objects = output::sort_items(objects, args.sort_by.as_ref(), output::to_json)?;
-    if !args.output.columns.is_empty() {
-        return output::print_columns(&objects, &args.output.columns, output::to_json);
+    let objects = output::sort_items(objects, args.list.sort_by.as_ref(), output::to_json)?;
+    if !args.list.output.columns.is_empty() {
+        return output::print_columns(&objects, &args.list.output.columns, output::to_json);
     }
     if lists_jobs {
         let problems = if shows_states { states::read_problems(client).await } else { None };
@@ -112,7 +112,7 @@ async fn list_or_watch(client: &Client, args: Get) -> Result<()> {
         Kind::Service | Kind::Stack if shows_states && !objects.is_empty() => {
             states::print_with_states(client, kind, &objects, format == Format::Wide).await
         }
-        Kind::Node if format == Format::Wide && !args.no_headers => {
+        Kind::Node if format == Format::Wide && !args.list.no_headers => {
             print_list(&objects, format)?;
             amounts::print_totals(&objects)
         }

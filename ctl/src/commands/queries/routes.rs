@@ -10,8 +10,7 @@ use crate::{
     client::Client,
     failure::{Failure, Result},
     output::{
-        find_terminal_width, fit_rows, print_columns, print_line, print_name, print_value, serialize_item,
-        sort_items,
+        find_terminal_width, fit_rows, print_items, print_line, print_name, print_value, serialize_item,
     },
     steps::routes::{fetch_certificates, fetch_routes},
 };
@@ -41,7 +40,7 @@ async fn list_routes(client: &Client, stack: &str, args: &Get, filters: &Filters
     let Routes { routes, problems, .. } = fetch_routes(client, stack).await?;
     let mut routes = select(routes, &args.names, filters)?;
     // Only tables are sorted by name. Scripts get the routes in the order in which the proxy tries them.
-    if matches!(args.output.format, Format::Table | Format::Wide) {
+    if matches!(args.list.output.format, Format::Table | Format::Wide) {
         routes.sort_by(|one, other| (&one.stack, &one.name).cmp(&(&other.stack, &other.name)));
         // If a route reports no problem itself, show the one that `wharf status` has for it.
         let cluster_problems = read_problems(client).await.unwrap_or_default();
@@ -62,7 +61,7 @@ async fn list_certificates(client: &Client, stack: &str, args: &Get, filters: &F
     let mut certificates = fetch_certificates(client).await?.certificates;
     certificates
         .retain(|certificate| stack.is_empty() || certificate.stacks.iter().any(|name| name == stack));
-    if matches!(args.output.format, Format::Table | Format::Wide) {
+    if matches!(args.list.output.format, Format::Table | Format::Wide) {
         for certificate in certificates.iter_mut().filter(|certificate| certificate.problem.is_empty()) {
             if let Some(problem) = find_certificate_problems(certificate).pop() {
                 certificate.problem = format!("{}. {}", problem.title, problem.reason);
@@ -91,12 +90,7 @@ fn select<T: Described + FromObject + Into<Object>>(
 }
 
 fn print_list<T: Described + serde::Serialize>(items: Vec<T>, args: &Get) -> Result<()> {
-    let items = sort_items(items, args.sort_by.as_ref(), serialize_item)?;
-    if !args.output.columns.is_empty() {
-        return print_columns(&items, &args.output.columns, serialize_item);
-    }
-    let format = args.output.format;
-    match format {
+    print_items(items, &args.list, serialize_item, |items, format| match format {
         Format::Json | Format::Yaml => print_value(&items, format),
         Format::Name => items.iter().try_for_each(|item| print_name(&item.name())),
         Format::Table | Format::Wide if items.is_empty() => {
@@ -105,10 +99,10 @@ fn print_list<T: Described + serde::Serialize>(items: Vec<T>, args: &Get) -> Res
         }
         Format::Table | Format::Wide => {
             let mut table = fit_rows(items.iter().map(T::row), format == Format::Wide);
-            if find_terminal_width().is_none() && !args.no_headers {
+            if find_terminal_width().is_none() && !args.list.no_headers {
                 table.wrap_last_column(PROBLEM_WIDTH);
             }
             print_line(table.render().trim_end())
         }
-    }
+    })
 }

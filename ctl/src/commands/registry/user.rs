@@ -2,7 +2,7 @@
 //! cluster's users.
 
 use crate::{
-    cli::{Format, GrantArgs, RegistryUserCommand},
+    cli::{GrantArgs, ListArgs, RegistryUserCommand},
     client::Client,
     failure::{Failure, Result},
     output::{self, print_line},
@@ -79,11 +79,11 @@ pub(crate) async fn run(client: &Client, command: RegistryUserCommand) -> Result
             let created = registry.request(Method::POST, "", Some(&account)).await?;
             print_password(&format!("created the account {name} in {}", registry.host), &created)
         }
-        RegistryUserCommand::Ls { registry, output } => {
+        RegistryUserCommand::Ls { registry, list: args } => {
             let registry = Registry::connect(client, registry).await?;
             let list: AccountList =
                 parse_response(&registry.request(Method::GET, "", /* document */ None).await?)?;
-            print_accounts(&list.accounts, output)
+            print_accounts(&list.accounts, &args)
         }
         RegistryUserCommand::Set { name, grants, registry } => {
             let registry = Registry::connect(client, registry).await?;
@@ -205,8 +205,8 @@ fn print_password(message: &str, response: &[u8]) -> Result<()> {
     }
 }
 
-fn print_accounts(accounts: &[Account], format: Format) -> Result<()> {
-    output::print_list(accounts, format, &["NAME", "PULL", "PUSH", "DELETE"], |Account { name, grants }| {
+fn print_accounts(accounts: &[Account], args: &ListArgs) -> Result<()> {
+    output::print_list(accounts, args, &["NAME", "PULL", "PUSH", "DELETE"], |Account { name, grants }| {
         vec![name.clone(), grants.pull.join(","), grants.push.join(","), grants.delete.join(",")]
     })
 }

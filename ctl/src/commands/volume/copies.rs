@@ -11,12 +11,13 @@
 mod stack_moments;
 
 use crate::{
-    cli::{CopyArgs, Format, RepositoryArgs, RestoreVolume, VolumeSelection},
+    cli::{CopyArgs, Format, ListArgs, RepositoryArgs, RestoreVolume, VolumeSelection},
     client::{Api, Client, into_volumes, list_request},
     failure::{Failure, Result},
     operations::volume_jobs::{JobResult, follow_job},
     output::{
-        Table, advise_wharf, print_line, print_name, print_sentence, print_value,
+        Table, advise_wharf, print_items, print_line, print_name, print_sentence, print_value,
+        serialize_item,
         time::{format_age, format_timestamp},
     },
     prompts::confirm,
@@ -54,13 +55,14 @@ pub(super) async fn list_snapshots(
     client: &Client,
     volumes: VolumeSelection,
     node: Option<String>,
-    format: Format,
+    args: &ListArgs,
 ) -> Result<()> {
     let request =
         create_request(client, volumes, RepositoryArgs::default(), What::ListSnapshots(NoArguments {}))
             .await?;
     let request = VolumeJobRequest { node: node.unwrap_or_default(), ..request };
-    print_copies(&run_job(client, request).await?.copies, "snapshot", format)
+    let copies = run_job(client, request).await?.copies;
+    print_items(copies, args, serialize_item, |copies, format| print_copies(&copies, "snapshot", format))
 }
 
 /// Returns whether a node lists the snapshots of a volume, and `snapshot` is not among them.
@@ -138,7 +140,7 @@ pub(super) async fn list_backups(
     source: Option<String>,
     node: Option<String>,
     repository: RepositoryArgs,
-    format: Format,
+    args: &ListArgs,
 ) -> Result<()> {
     let request = create_request(client, volumes, repository, What::ListBackups(NoArguments {})).await?;
     let backups = run_job(
@@ -146,7 +148,9 @@ pub(super) async fn list_backups(
         VolumeJobRequest { source: source.unwrap_or_default(), node: node.unwrap_or_default(), ..request },
     )
     .await?;
-    print_copies(&backups.copies, "backup", format)
+    print_items(backups.copies, args, serialize_item, |copies, format| {
+        print_copies(&copies, "backup", format)
+    })
 }
 
 /// Restores volumes, and then waits for the services that use them.

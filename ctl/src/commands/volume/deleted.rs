@@ -1,17 +1,20 @@
 //! Lists deleted volumes, brings them back, and erases them.
 
 use crate::{
-    cli::Format,
+    cli::{Format, ListArgs},
     client::{Client, into_volumes, list_request, request_id},
     failure::{Failure, Result},
-    output::{Table, advise_wharf, print_line, print_name, print_value, time::format_age},
+    output::{
+        Table, advise_wharf, print_items, print_line, print_name, print_value, serialize_item,
+        time::format_age,
+    },
 };
 use wharf_client::removals::list_deleted_volumes;
 use wharf_proto::v1::{DeletedVolume, EraseVolumeRequest, Kind, UndeleteVolumeRequest};
 
-pub(super) async fn list(client: &Client, stack: Option<String>, format: Format) -> Result<()> {
+pub(super) async fn list(client: &Client, stack: Option<String>, args: &ListArgs) -> Result<()> {
     let volumes = list_deleted_volumes(client, &stack.unwrap_or_default()).await?;
-    match format {
+    print_items(volumes, args, serialize_item, |volumes, format| match format {
         Format::Json | Format::Yaml => print_value(&volumes, format),
         Format::Name => volumes.iter().try_for_each(|volume| print_name(&volume.id)),
         Format::Table | Format::Wide if volumes.is_empty() => {
@@ -25,7 +28,7 @@ pub(super) async fn list(client: &Client, stack: Option<String>, format: Format)
             }
             print_line(table.render().trim_end())
         }
-    }
+    })
 }
 
 /// Returns the deleted volume with this id or name, if there is one.

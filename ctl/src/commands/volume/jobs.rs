@@ -2,10 +2,13 @@
 
 use super::copies::run_job;
 use crate::{
-    cli::Format,
+    cli::{Format, ListArgs},
     client::{Api, Client},
     failure::{Failure, Result},
-    output::{Table, advise_wharf, print_line, print_name, print_value, time::format_age},
+    output::{
+        Table, advise_wharf, print_items, print_line, print_name, print_value, serialize_item,
+        time::format_age,
+    },
 };
 use std::time::Duration;
 use wharf_proto::v1::{NoArguments, RunningVolumeJob, VolumeJobRequest, volume_job_request::What};
@@ -24,9 +27,9 @@ async fn read_jobs(client: &Client) -> Result<Vec<RunningVolumeJob>> {
     Ok(message.ok_or_else(|| Failure::failed("lost the connection; try again"))?.jobs)
 }
 
-pub(super) async fn list(client: &Client, format: Format) -> Result<()> {
+pub(super) async fn list(client: &Client, args: &ListArgs) -> Result<()> {
     let jobs = read_jobs(client).await?;
-    match format {
+    print_items(jobs, args, serialize_item, |jobs, format| match format {
         Format::Json | Format::Yaml => print_value(&jobs, format),
         Format::Name => jobs.iter().try_for_each(|job| print_name(&job.id)),
         Format::Table | Format::Wide if jobs.is_empty() => {
@@ -43,7 +46,7 @@ pub(super) async fn list(client: &Client, format: Format) -> Result<()> {
             }
             print_line(table.render().trim_end())
         }
-    }
+    })
 }
 
 fn describe_progress(job: &RunningVolumeJob) -> String {

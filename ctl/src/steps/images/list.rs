@@ -1,7 +1,7 @@
 //! Lists the images of a registry or of the local store, for `wharf image ls` and `wharf get images`.
 
 use crate::{
-    cli::{Format, Get, ListImages, RegistryArgs},
+    cli::{Format, ListArgs, ListImages, RegistryArgs},
     client::Client,
     failure::Result,
     output::{self, Table, format_bytes, print_line},
@@ -36,32 +36,22 @@ struct ListedImage {
 /// If no registry is selected, or it is unreachable.
 pub(crate) async fn list(client: Option<&Client>, args: ListImages) -> Result<()> {
     if args.local {
-        return print_images(list_local().await?, args.output);
+        return output::print_items(list_local().await?, &args.list, output::serialize_item, print_images);
     }
     let registry = registry::select_registry(client, args.registry).await?;
-    let found = list_registry(client, &registry, &args.access, args.output).await?;
-    print_images(found, args.output)
+    let found = list_registry(client, &registry, &args.access, args.list.find_needed_format()).await?;
+    output::print_items(found, &args.list, output::serialize_item, print_images)
 }
 
 /// Lists the images of the context's registry.
 ///
 /// # Errors
 /// If neither the context nor the cluster has a registry, or it is unreachable.
-pub(crate) async fn list_context_registry(client: &Client, args: &Get) -> Result<()> {
+pub(crate) async fn list_context_registry(client: &Client, args: &ListArgs) -> Result<()> {
     let registry = registry::select_registry(Some(client), None).await?;
-    // The order may depend on details that the chosen format does not show.
-    let detailed = match args.output.format {
-        Format::Table if args.sort_by.is_some() => Format::Wide,
-        Format::Name if args.sort_by.is_some() => Format::Json,
-        format => format,
-    };
-    let found = list_registry(Some(client), &registry, &RegistryArgs::default(), detailed).await?;
-    let found = output::sort_items(found, args.sort_by.as_ref(), output::serialize_item)?;
-    if args.output.columns.is_empty() {
-        print_images(found, args.output.format)
-    } else {
-        output::print_columns(&found, &args.output.columns, output::serialize_item)
-    }
+    let found =
+        list_registry(Some(client), &registry, &RegistryArgs::default(), args.find_needed_format()).await?;
+    output::print_items(found, args, output::serialize_item, print_images)
 }
 
 /// Returns an entry for each tag in a registry, with the details that `format` shows.
