@@ -153,7 +153,7 @@ async fn measure_restart(path: &Path) -> Result<(), Failure> {
         started_at.elapsed(),
         processor_time().saturating_sub(before),
         changes.commands.len(),
-        timer::measure(|| drop(schedule(&state))),
+        timer::measure(|| drop(schedule(&state, state.now()))),
     );
     member.stop().await
 }

@@ -14,7 +14,7 @@ use crate::{
 use wharf_model::ids::Timestamp;
 
 /// Longest sleep before the clock is read again, because the clock may be set during the sleep.
-const MAX_SLEEP: Duration = Duration::from_secs(60);
+pub(super) const MAX_SLEEP: Duration = Duration::from_secs(60);
 /// Delay after the orchestrator panicked.
 const FAILURE_DELAY: Duration = Duration::from_secs(1);
 /// Duration of a decision beyond which a pause follows.

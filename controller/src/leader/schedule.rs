@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{LoopResult, decide::Scheduler, offload};
+use super::{LoopResult, decide::Scheduler, offload, orchestrate::MAX_SLEEP};
 use crate::{
     base::instruments::record_scheduling,
     core::Core,
@@ -27,11 +27,12 @@ pub(super) async fn run(core: Arc<Core>) -> LoopResult {
         wait_until_due(&core, &mut changes, &mut scheduler).await?;
         let state = core.published.state();
         let snapshot = state.clone();
+        let now = core.proposer.now();
         // The closure may run on another thread, so it takes the scheduler and hands it back with the
         // commands.
         let decide = move || {
             let started = Instant::now();
-            let commands = scheduler.decide(&snapshot);
+            let commands = scheduler.decide(&snapshot, now);
             record_scheduling(started.elapsed());
             (scheduler, commands)
         };
@@ -61,7 +62,8 @@ async fn wait_until_due(
         while let Some(change) = changes.try_next() {
             observe(core, scheduler, &change);
         }
-        if scheduler.is_due() {
+        let now = core.proposer.now();
+        if scheduler.is_due(now) {
             // Waiting for further new tasks is only useful if a task needs a node. That is not always so,
             // because a changed node also makes the scheduler due.
             let has_unplaced_tasks = core.published.state().unplaced_groups().next().is_some();
@@ -73,7 +75,11 @@ async fn wait_until_due(
             }
             return Ok(());
         }
-        observe(core, scheduler, &changes.next().await.ok_or(ProposeError::Stopped)?);
+        let sleep = scheduler.next_wake().map_or(MAX_SLEEP, |wake| wake.duration_since(now));
+        tokio::select! {
+            change = changes.next() => observe(core, scheduler, &change.ok_or(ProposeError::Stopped)?),
+            () = tokio::time::sleep(sleep.min(MAX_SLEEP)) => {}
+        }
     }
 }
 

@@ -112,7 +112,7 @@ impl World {
         let has_work_soon =
             later.any(|(id, wake)| wake.millis_since(now) < HOUR_MILLIS && !is_scheduled(*id));
         ensure(!has_work_soon, || describe(&changes.later_reconciliations))?;
-        let placements = schedule(&state).commands();
+        let placements = schedule(&state, now).commands();
         ensure(placements.is_empty(), || describe(&placements))?;
         for service in state.services() {
             check_resting_service(&state, service)?;

@@ -63,7 +63,10 @@ impl Leader {
         for _ in 0..3 {
             let commands = reconcile(&self.state, &Scope::All, self.now, &Limits::default()).commands;
             commands.into_iter().for_each(|command| self.execute(command));
-            schedule(&self.state).commands().into_iter().for_each(|command| self.execute(command));
+            schedule(&self.state, self.state.now())
+                .commands()
+                .into_iter()
+                .for_each(|command| self.execute(command));
         }
         self.examine()
     }

@@ -228,7 +228,10 @@ impl Cluster {
         let spec = StackSpec { name: name.clone(), services, ..StackSpec::default() };
         self.execute(Command::ApplyStack { spec, expected_version: None });
         self.orchestrate();
-        schedule(&self.state).commands().into_iter().for_each(|command| self.execute(command));
+        schedule(&self.state, self.state.now())
+            .commands()
+            .into_iter()
+            .for_each(|command| self.execute(command));
         if self.state.unplaced_groups().next().is_some() {
             self.execute(Command::RemoveStack { stack: name });
             self.orchestrate();

@@ -47,7 +47,7 @@ fn main() {
         measure(&mut state_time, || {
             changes.commands.into_iter().for_each(|command| execute(&mut state, &mut queue, command));
         });
-        let placements = measure(&mut scheduler_time, || schedule(&state).commands());
+        let placements = measure(&mut scheduler_time, || schedule(&state, state.now()).commands());
         if !has_commands && placements.is_empty() {
             break;
         }

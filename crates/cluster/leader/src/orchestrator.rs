@@ -63,7 +63,7 @@ mod stopped;
 mod unreplaced_tasks;
 mod verdict;
 
-pub(crate) use budget::count_stoppable_tasks;
+pub(crate) use budget::StopBudget;
 pub use drain::{DrainProgress, Shortfall, follow_drain};
 pub(crate) use global::list_unfilled_nodes;
 pub(crate) use scale_down::choose_surplus_slots;

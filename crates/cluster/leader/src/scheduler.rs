@@ -47,7 +47,7 @@ use std::{
 };
 use wharf_model::{
     DesiredState,
-    ids::{NodeId, ServiceId, TaskId},
+    ids::{NodeId, ServiceId, TaskId, Timestamp},
 };
 use wharf_replicated::{
     command::{Command, MAX_TASKS_PER_COMMAND, Preemption},
@@ -77,6 +77,9 @@ pub struct Decisions {
     pub obsolete_reasons: Vec<(ServiceId, u64)>,
     /// True if the call reached its limit and more tasks have to be placed.
     pub is_incomplete: bool,
+    /// Time at which the scheduler has to run again even without an event, because the budget of a service
+    /// may let a further task stop then.
+    pub next_check: Option<Timestamp>,
 }
 
 /// Tasks of one service's template version without a suitable node.
@@ -165,7 +168,7 @@ impl GroupOrder {
 
 /// Chooses nodes for all wanted tasks without a node.
 #[must_use]
-pub fn schedule(state: &State) -> Decisions {
+pub fn schedule(state: &State, now: Timestamp) -> Decisions {
     let group_keys: BTreeSet<(ServiceId, u64)> = state.unplaced_groups().collect();
     // A stored reason is obsolete if its group has no task without a node any more.
     let mut obsolete_reasons: BTreeSet<(ServiceId, u64)> = state
@@ -183,7 +186,7 @@ pub fn schedule(state: &State) -> Decisions {
     let empty_load = NodeLoad::default();
     let mut view = ClusterView::new(state, &empty_load);
     let mut groups: Vec<Group<'_>> =
-        group_keys.into_iter().filter_map(|(id, version)| Group::new(state, id, version)).collect();
+        group_keys.into_iter().filter_map(|(id, version)| Group::new(state, id, version, now)).collect();
     // The orchestrator is about to end these tasks.
     groups.retain(|group| !state.is_stopped(group.service));
     groups.sort_by_key(GroupOrder::of);

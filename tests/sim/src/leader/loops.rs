@@ -91,8 +91,8 @@ impl World {
             leader_state.pending_orchestrator_commands = commands.len();
             proposals.push((Proposer::Orchestrator(number), commands));
         }
-        if leader_state.pending_scheduler_commands == 0 && leader_state.scheduler.is_due() {
-            let commands = leader_state.scheduler.decide(&state);
+        if leader_state.pending_scheduler_commands == 0 && leader_state.scheduler.is_due(wall_time) {
+            let commands = leader_state.scheduler.decide(&state, wall_time);
             checked = checked.and_then(|()| check_replacements(&state, &commands));
             checked = checked.and_then(|()| check_preemptions(&state, &commands));
             checked = checked.and(leader_state.budgets.check_decision(&state, &commands, wall_time, swaps));
@@ -193,10 +193,12 @@ impl World {
         } else {
             None
         };
-        let orchestrator_time =
-            orchestrator_wake.map(|wake| now + clock.real_duration(wake.millis_since(wall_time) * MILLI));
+        let scheduler_wake =
+            leader_state.scheduler.next_wake().filter(|_| leader_state.pending_scheduler_commands == 0);
+        let wake = orchestrator_wake.into_iter().chain(scheduler_wake).min();
+        let decision_time = wake.map(|wake| now + clock.real_duration(wake.millis_since(wall_time) * MILLI));
         let member_change_time = Some(leader_state.next_member_change).filter(|time| *time > now);
-        let next = orchestrator_time
+        let next = decision_time
             .into_iter()
             .chain(member_change_time)
             .fold(dispatcher_time, Micros::min)

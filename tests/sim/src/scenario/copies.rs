@@ -313,8 +313,8 @@ impl Cluster {
                     self.execute(command).ok();
                 }
             }
-            if self.leader.scheduler.is_due() {
-                for command in self.leader.scheduler.decide(&self.state) {
+            if self.leader.scheduler.is_due(now) {
+                for command in self.leader.scheduler.decide(&self.state, now) {
                     self.execute(command).ok();
                 }
             }

@@ -11,6 +11,7 @@ use super::{
     context::Context,
     reconciliation::ReconciliationBuilder,
     replacement::{self, Prospect, Replacement},
+    rollout,
 };
 use std::collections::BTreeSet;
 use wharf_model::{
@@ -163,16 +164,34 @@ impl Budget {
     }
 }
 
-/// Returns how many more serving tasks of a service the scheduler may stop to make room for their successors.
-pub(crate) fn count_stoppable_tasks(state: &State, service: &Service) -> usize {
-    if state.is_swapping_data(service) {
-        return usize::MAX;
+/// Part of a service's budget with which the scheduler stops serving tasks to make room for their successors.
+pub(crate) struct StopBudget {
+    /// Number of tasks that may still stop.
+    pub(crate) left: usize,
+    /// Earliest time at which that number may grow without an event.
+    pub(crate) next_check: Option<Timestamp>,
+}
+
+impl StopBudget {
+    pub(crate) fn find(state: &State, service: &Service, now: Timestamp) -> Self {
+        if state.is_swapping_data(service) {
+            return StopBudget { left: usize::MAX, next_check: None };
+        }
+        let limits = Limits::default();
+        let context = Context::new(state, service, now, &limits);
+        let mut budget = Budget::new(&context);
+        // Successors that have waited for room exist already, so the rollout cannot hold them back.
+        for slot in context.slots() {
+            let Some(until) = rollout::find_trial_end(&context, &slot) else { continue };
+            budget.for_updates.add(slot.slot, /* is_down */ true);
+            budget.next_check = budget.next_check.into_iter().chain([until]).min();
+        }
+        let own = service.parallelism().saturating_sub(budget.for_updates.down.len());
+        let count_left =
+            |users: &Users| users.parallelism.saturating_sub(users.budget.for_updates.down.len());
+        let left = budget.users.as_deref().map_or(own, |users| own.min(count_left(users)));
+        StopBudget { left, next_check: budget.next_check }
     }
-    let limits = Limits::default();
-    let budget = Budget::new(&Context::new(state, service, state.now(), &limits));
-    let own = service.parallelism().saturating_sub(budget.for_updates.down.len());
-    let count_left = |users: &Users| users.parallelism.saturating_sub(users.budget.for_updates.down.len());
-    budget.users.as_deref().map_or(own, |users| own.min(count_left(users)))
 }
 
 /// Takes the budget to create a successor for the serving task of a slot. Returns false if it has to wait.

@@ -29,6 +29,8 @@
 
 mod progress;
 
+pub(super) use progress::find_trial_end;
+
 use super::{
     backoff,
     budget::{self, Change},

@@ -183,7 +183,7 @@ fn run_scheduler(
     reconciled: &mut BTreeSet<ServiceId>,
 ) -> Result<bool, Rejection> {
     let mut has_changed = false;
-    let decisions = schedule(copy);
+    let decisions = schedule(copy, now);
     for command in decisions.commands() {
         has_changed = true;
         execute(copy, now, command)?;

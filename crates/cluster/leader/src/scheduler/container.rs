@@ -25,8 +25,10 @@ pub fn choose_container_node(
 ) -> Result<NodeId, Rejection> {
     // A copy of the state that contains the new run.
     let (with_run, id) = state.with_run(name, spec)?;
+    let now = state.now();
     let no_node = || Rejection::Precondition("no node can run the container".to_owned());
-    let group = with_run.service(id).and_then(|service| Group::new(&with_run, id, service.template_version));
+    let group =
+        with_run.service(id).and_then(|service| Group::new(&with_run, id, service.template_version, now));
     let group = group.ok_or_else(no_node)?;
     // Load of the nodes without tasks.
     let empty_load = NodeLoad::default();
@@ -34,7 +36,8 @@ pub fn choose_container_node(
     // A run is never preempted, so it must not take the capacity that a preemption has freed for an important
     // task.
     if state.has_priorities() {
-        let waiting = state.unplaced_groups().filter_map(|(id, version)| Group::new(&with_run, id, version));
+        let waiting =
+            state.unplaced_groups().filter_map(|(id, version)| Group::new(&with_run, id, version, now));
         claims::renew_claims(&mut view, &waiting.collect::<Vec<_>>());
     }
     // Nor may it take the capacity that a service which has scaled to zero needs to wake.

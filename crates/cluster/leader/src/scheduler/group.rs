@@ -22,11 +22,11 @@ use super::{
     port_node::{self, Hold},
     preemption, sleepers,
 };
-use crate::orchestrator::count_stoppable_tasks;
+use crate::orchestrator::StopBudget;
 use std::{cell::OnceCell, sync::Arc};
 use wharf_model::{
     Availability, Distance, Mode, Service, Slot, Task, TaskState, TaskTemplate,
-    ids::{NodeId, ServiceId},
+    ids::{NodeId, ServiceId, Timestamp},
     planted_bugs::{self, Bug},
 };
 use wharf_replicated::{
@@ -50,6 +50,7 @@ pub(super) struct Group<'a> {
     /// Groups with a higher number are placed first.
     pub(super) precedence: i32,
     pub(super) turn: Turn,
+    now: Timestamp,
 }
 
 /// Position of a group among those with the same precedence.
@@ -77,7 +78,7 @@ pub(super) enum GroupResult {
 
 impl<'a> Group<'a> {
     /// Creates the group of a service's template version; `None` if the version does not exist.
-    pub(super) fn new(state: &'a State, id: ServiceId, version: u64) -> Option<Self> {
+    pub(super) fn new(state: &'a State, id: ServiceId, version: u64, now: Timestamp) -> Option<Self> {
         let service = state.service(id)?;
         let template = &service.templates.get(&version)?.spec;
         let has_replacements = state.unplaced_tasks_of(id, version).take(MAX_PLACEMENTS).any(|task| {
@@ -94,7 +95,7 @@ impl<'a> Group<'a> {
         } else {
             Turn::Other
         };
-        let mut group = Group { state, service, version, template, has_replacements, precedence, turn };
+        let mut group = Group { state, service, version, template, has_replacements, precedence, turn, now };
         if claims::precedes_all_priorities(&group) {
             group.precedence = i32::MAX;
         }
@@ -384,14 +385,17 @@ impl<'a> Group<'a> {
     ) -> UnplacedGroup {
         let awaits_point = self.state.awaits_point(self.service);
         let mut blocked: Vec<&Task> = Vec::new();
-        let mut stoppable = None;
+        let mut budget = None;
         for task in unplaced_tasks {
             let previous = self
                 .previous_tasks(task)
                 .find(|previous| self.try_reserve_for_successor(view, previous, task));
             match previous {
                 Some(previous) => {
-                    if previous.is_wanted() && !awaits_point && self.take_budget(previous, &mut stoppable) {
+                    if previous.is_wanted()
+                        && !awaits_point
+                        && self.take_budget(previous, &mut budget, decisions)
+                    {
                         decisions.stopped.push(previous.id);
                     }
                 }
@@ -411,15 +415,23 @@ impl<'a> Group<'a> {
         self.describe_unplaced(unplaced_tasks, &preemption::add_to_reason(self, &blocked, reason))
     }
 
-    /// Returns whether the service's budget lets `previous` stop now. `stoppable` is the rest of the budget.
-    fn take_budget(&self, previous: &Task, stoppable: &mut Option<usize>) -> bool {
+    /// Returns whether the service's budget lets `previous` stop now. `budget` is kept for the next task.
+    fn take_budget(
+        &self,
+        previous: &Task,
+        budget: &mut Option<StopBudget>,
+        decisions: &mut Decisions,
+    ) -> bool {
         if previous.status.state != TaskState::Running || self.state.blocks_own_dependency(previous) {
             return true;
         }
-        let left = stoppable.get_or_insert_with(|| count_stoppable_tasks(self.state, self.service));
-        let may_stop = *left > 0;
-        *left = left.saturating_sub(1);
-        may_stop
+        let budget = budget.get_or_insert_with(|| StopBudget::find(self.state, self.service, self.now));
+        if budget.left == 0 {
+            decisions.next_check = decisions.next_check.into_iter().chain(budget.next_check).min();
+            return false;
+        }
+        budget.left -= 1;
+        true
     }
 
     /// Returns whether `previous` may stop so that its successor `task` can use its resources. In this case,

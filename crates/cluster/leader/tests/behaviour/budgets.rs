@@ -93,6 +93,60 @@ fn successors_that_get_their_node_together_are_monitored_one_by_one() {
     assert_eq!(starts, [0, 15_000, 30_000]);
 }
 
+/// Returns a cluster in which three successors have waited for room, and each fits from now on only in place
+/// of its predecessor.
+fn start_update_without_room(image: &str) -> World {
+    let reserve = |spec, memory| modify(spec, |spec| spec.template.resources.reservations.memory = memory);
+    let web = |image: &str, memory| {
+        let mut spec = reserve(with_volume(replicated(image, 3)), memory);
+        spec.update.choose_monitor(Millis(15_000));
+        spec
+    };
+    // The only node has 1,000 bytes of memory.
+    let mut world = start(1, 1, vec![("web", web("web:1", 100))]);
+    for (stack, memory) in [("large", 600), ("small", 100)] {
+        world.apply(stack, vec![("web", reserve(replicated("web:1", 1), memory))]).unwrap();
+    }
+    world.run_until_idle();
+    world.apply("shop", vec![("web", web(image, 110))]).unwrap();
+    world.run_for(1_000);
+    assert_eq!(world.tasks(WEB).iter().filter(|task| task.status.state == TaskState::Pending).count(), 3);
+    world.request(Command::RemoveStack { stack: "small".to_owned() }).unwrap();
+    world
+}
+
+#[test]
+fn successors_that_need_the_room_of_their_predecessors_are_monitored_one_by_one() {
+    let mut world = start_update_without_room("web:2");
+    let freed = world.now;
+    assert_eq!(find_fewest(&mut world), 2);
+    assert_eq!(world.running_images(WEB), ["web:2", "web:1", "web:1"]);
+    // No event tells the scheduler of the end of the monitoring.
+    assert_eq!(world.next_scheduling, Some(freed.plus_millis(15_000)));
+
+    world.run_until_idle();
+    let running = world.running(WEB);
+    let starts = Vec::from_iter(running.iter().map(|task| task.status.running.unwrap().millis_since(freed)));
+    assert_eq!(starts, [0, 15_000, 30_000]);
+}
+
+#[test]
+fn successors_that_need_the_room_of_their_predecessors_cost_one_replica_if_they_fail() {
+    for image in ["failing:2", "missing:2"] {
+        let mut world = start_update_without_room(image);
+        let before = world.running(WEB);
+        for _ in 0..30 {
+            // The scheduler may see a failure before the orchestrator has paused the update.
+            world.schedule();
+            world.run_round();
+        }
+        world.run_for(60_000);
+        assert!(world.service(WEB).is_paused(), "{image}");
+        let kept = world.running(WEB).into_iter().filter(|task| before.iter().any(|old| old.id == task.id));
+        assert_eq!(kept.count(), 2, "{image}");
+    }
+}
+
 #[test]
 fn a_drain_takes_as_many_replicas_as_the_parallelism_and_ignores_delay_and_monitor() {
     for (parallelism, fewest) in [(1, 11), (3, 9), (0, 8)] {

@@ -60,7 +60,7 @@ fn reasons_are_counted_by_filter() {
         find_reason(&world),
         "3 of 6 nodes: not enough memory, 2: constraint node.labels.disk==ssd, 1: cordoned or drained"
     );
-    assert!(schedule(&world.state).commands().is_empty(), "a known reason is not reported again");
+    assert!(schedule(&world.state, world.now).commands().is_empty(), "a known reason is not reported again");
 }
 
 #[test]
@@ -77,7 +77,7 @@ fn many_tasks_are_created_and_placed_in_portions() {
     let creations = reconcile(&world.state, &Scope::All, world.now, &world.limits).commands;
     assert_eq!(count_tasks(creations), [1000, 1]);
     world.orchestrate(&Scope::All);
-    assert_eq!(count_tasks(schedule(&world.state).commands()), [1000, 1]);
+    assert_eq!(count_tasks(schedule(&world.state, world.now).commands()), [1000, 1]);
 }
 
 #[test]

@@ -398,7 +398,7 @@ fn a_decision_that_is_out_of_date_stops_nothing() {
         deploy(&mut world, "batch", sized(1, 600, 0));
         world.apply("shop", vec![("app", sized(1, 600, 10))]).unwrap();
         world.orchestrate(&Scope::All);
-        let commands = schedule(&world.state).commands();
+        let commands = schedule(&world.state, world.now).commands();
         assert!(matches!(commands[0], Command::PreemptTasks { .. }), "{commands:?}");
         change(&mut world);
         world.propose(commands[0].clone()).unwrap();

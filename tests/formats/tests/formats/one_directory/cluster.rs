@@ -165,7 +165,7 @@ impl Cluster {
         let changes = reconcile(&self.state, &scope, self.now, &Limits::default());
         changes.queue_later_reconciliations(&mut self.queue);
         let has_changes = self.execute_all(changes.commands);
-        let placements = schedule(&self.state).commands();
+        let placements = schedule(&self.state, self.now).commands();
         self.execute_all(placements) || has_changes
     }
 

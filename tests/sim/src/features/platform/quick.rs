@@ -310,8 +310,8 @@ impl QuickCluster {
                 self.check_budgets(&commands);
                 self.execute_all(commands);
             }
-            if self.scheduler.is_due() {
-                let commands = self.scheduler.decide(&self.state);
+            if self.scheduler.is_due(now) {
+                let commands = self.scheduler.decide(&self.state, now);
                 self.record_check(check_replacements(&self.state, &commands));
                 self.record_check(check_preemptions(&self.state, &commands));
                 self.check_budgets(&commands);
@@ -332,7 +332,11 @@ impl QuickCluster {
         if !self.proposals.is_empty() || containers != tasks || self.machines.values().any(is_busy) {
             return 0;
         }
-        self.orchestrator.next_wake().map_or(Micros::MAX, |wake| wake.millis_since(self.time()) * MILLI)
+        self.next_wake().map_or(Micros::MAX, |wake| wake.millis_since(self.time()) * MILLI)
+    }
+
+    fn next_wake(&self) -> Option<Timestamp> {
+        self.orchestrator.next_wake().into_iter().chain(self.scheduler.next_wake()).min()
     }
 }
 

@@ -19,7 +19,7 @@ use crate::orchestrator::{
     restart::{SlotResult, ended_by_itself, next_start_time},
 };
 use std::{sync::Arc, time::Duration};
-use wharf_model::{NodeState, Progress, Slot, Task, TaskState, ids::Timestamp};
+use wharf_model::{FailureAction, NodeState, Progress, Slot, Task, TaskState, ids::Timestamp};
 use wharf_replicated::{
     feasibility::{Candidate, Locations, check_capacity},
     state::{Wait, dependency::updates_by_running},
@@ -27,6 +27,8 @@ use wharf_replicated::{
 
 /// Time in which agents find a new leader, and report the failures that the previous leader has missed.
 const RECONNECT_TIME: Duration = Duration::from_secs(10);
+/// Time in which the orchestrator reacts to a failed task. The scheduler learns of it at the same moment.
+const REACTION_TIME: Duration = Duration::from_secs(1);
 
 /// Progress of one slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,7 +65,7 @@ pub(super) enum SlotProgress {
 pub(super) fn find_slot_progress(context: &Context<'_>, reconciled: &ReconciledSlot<'_>) -> SlotProgress {
     let slot = &reconciled.slot;
     if reconciled.result == SlotResult::Replacing {
-        return find_unfinished_batch(context, reconciled).unwrap_or(SlotProgress::Retrying);
+        return find_unfinished_batch(context, slot).unwrap_or(SlotProgress::Retrying);
     }
     let has_old_task = slot.wanted().any(|task| !context.current.contains(task));
     match slot.wanted().find(|task| context.current.contains(task)) {
@@ -88,7 +90,7 @@ fn find_progress_with_new_task(
     if is_waiting {
         return SlotProgress::AwaitingNode;
     }
-    if let Some(in_progress) = find_unfinished_batch(context, reconciled) {
+    if let Some(in_progress) = find_unfinished_batch(context, &reconciled.slot) {
         return in_progress;
     }
     // The slot is not in the batch. If an old task is left and the new one does not run, the new one is
@@ -137,21 +139,37 @@ fn find_progress_without_task(context: &Context<'_>, slot: &SlotTasks<'_>) -> Sl
 
 /// Returns `InProgress` while a slot is in the batch, and `None` before and after that. An end of a new task
 /// that its node has caused, for example by a full disk, does not take the slot out of the batch.
-fn find_unfinished_batch(context: &Context<'_>, reconciled: &ReconciledSlot<'_>) -> Option<SlotProgress> {
-    let new_tasks: Vec<&Arc<Task>> = find_rollout_tasks(context, reconciled).collect();
+fn find_unfinished_batch(context: &Context<'_>, slot: &SlotTasks<'_>) -> Option<SlotProgress> {
+    let new_tasks: Vec<&Arc<Task>> = find_rollout_tasks(context, slot).collect();
     let has_ended_task = new_tasks.iter().any(|task| ended_by_itself(task) && !has_caused_end(context, task));
     if new_tasks.is_empty() || has_ended_task || new_tasks.iter().any(|task| is_overdue(context, task)) {
         return None;
     }
     // A lost task that fits the template may return before its successor runs, and take the slot back.
     let find_returned_start = || {
-        let returned = reconciled.slot.wanted().find(|task| context.current.contains(task))?;
+        let returned = slot.wanted().find(|task| context.current.contains(task))?;
         returned.status.running.filter(|_| !new_tasks.iter().any(|task| task.is_wanted()))
     };
     let first_start =
         new_tasks.iter().filter_map(|task| task.status.running).min().or_else(find_returned_start);
     let until = first_start.map(|running| running.plus(context.update_config().batch_time()));
     until.is_none_or(|until| until > context.now).then_some(SlotProgress::InProgress { until })
+}
+
+/// Returns until when the new version is on trial in a slot of an active rollout: its task has run for less
+/// than the time of a batch, or has just failed, which may stop the rollout.
+pub(in crate::orchestrator) fn find_trial_end(
+    context: &Context<'_>,
+    slot: &SlotTasks<'_>,
+) -> Option<Timestamp> {
+    context.service.rollout.as_ref().filter(|rollout| rollout.state.is_active())?;
+    if let Some(SlotProgress::InProgress { until }) = find_unfinished_batch(context, slot) {
+        return until;
+    }
+    let failed = find_rollout_tasks(context, slot).find(|task| ended_by_itself(task))?;
+    let until = failed.status.since.plus(REACTION_TIME);
+    (context.update_config().failure_action != FailureAction::Continue && until > context.now)
+        .then_some(until)
 }
 
 /// Returns whether a new task waits for a reason that the rollout has not caused, so that it need not hold up
@@ -241,7 +259,7 @@ fn is_overdue(context: &Context<'_>, task: &Task) -> bool {
 
 /// Returns whether the rollout has created a task in any slot.
 pub(super) fn has_started(context: &Context<'_>, slots: &[ReconciledSlot<'_>]) -> bool {
-    slots.iter().any(|reconciled| find_rollout_tasks(context, reconciled).next().is_some())
+    slots.iter().any(|reconciled| find_rollout_tasks(context, &reconciled.slot).next().is_some())
 }
 
 /// Returns when the latest of the new tasks will have run for the `monitor` time of the update settings, or
@@ -335,9 +353,9 @@ impl<'a> Watch<'a> {
 /// Returns the tasks that this rollout created in a slot.
 fn find_rollout_tasks<'a>(
     context: &Context<'_>,
-    reconciled: &ReconciledSlot<'a>,
+    slot: &SlotTasks<'a>,
 ) -> impl Iterator<Item = &'a Arc<Task>> {
-    reconciled.slot.tasks.iter().copied().filter(|task| is_rollout_task(context, task))
+    slot.tasks.iter().copied().filter(|task| is_rollout_task(context, task))
 }
 
 /// Returns whether this rollout has created `task`, and need not replace it.

@@ -411,7 +411,7 @@ pub fn run_action(world: &mut World, action: &Action, delayed: &mut Vec<Command>
         }
         Action::DelayCommands => {
             delayed.extend(reconcile(&world.state, &Scope::All, world.now, &world.limits).commands);
-            delayed.extend(schedule(&world.state).commands());
+            delayed.extend(schedule(&world.state, world.now).commands());
         }
         Action::ProposeDelayed => {
             for command in delayed.drain(..) {

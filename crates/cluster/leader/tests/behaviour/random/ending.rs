@@ -57,7 +57,7 @@ fn run_to_rest(world: &mut World) {
         (vec![], vec![]),
         "the orchestrators are idle"
     );
-    assert_eq!(schedule(&world.state).commands(), [], "the scheduler is idle");
+    assert_eq!(schedule(&world.state, world.now).commands(), [], "the scheduler is idle");
     world.state.services().for_each(|service| check_resting_service(&world.state, service));
     check_agents(world);
 }

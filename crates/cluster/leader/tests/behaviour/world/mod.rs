@@ -40,6 +40,8 @@ pub struct World {
     pub now: Timestamp,
     pub agents: BTreeMap<NodeId, Agent>,
     pub queue: ReconcileQueue,
+    /// Time at which the scheduler has asked to run again.
+    pub next_scheduling: Option<Timestamp>,
     pub limits: Limits,
     /// Tasks of `failing…` and `missing…` images fail.
     pub failing: bool,
@@ -59,6 +61,7 @@ impl World {
             now: Timestamp(1_000_000),
             agents: BTreeMap::new(),
             queue: ReconcileQueue::with_all_services(),
+            next_scheduling: None,
             limits: Limits::default(),
             failing: true,
             delivered_reports: Vec::new(),
@@ -237,7 +240,8 @@ impl World {
     }
 
     pub fn schedule(&mut self) -> bool {
-        let decisions = schedule(&self.state);
+        let decisions = schedule(&self.state, self.now);
+        self.next_scheduling = decisions.next_check;
         let commands = decisions.commands();
         let has_commands = !commands.is_empty();
         for command in commands {
@@ -291,7 +295,12 @@ impl World {
             if self.run_round() {
                 continue;
             }
-            let wakes = self.queue.next_wake().into_iter().chain(self.find_point_deadline());
+            let wakes = self
+                .queue
+                .next_wake()
+                .into_iter()
+                .chain(self.next_scheduling)
+                .chain(self.find_point_deadline());
             match wakes.min().filter(|wake| *wake <= until) {
                 Some(wake) => self.now = self.now.max(wake),
                 None => return,

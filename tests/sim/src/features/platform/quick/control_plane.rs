@@ -27,8 +27,7 @@ impl QuickCluster {
     /// # Errors
     /// If a rule was violated since the last call.
     pub fn pass_time(&mut self, longest: Micros) -> Checked {
-        let idle =
-            self.orchestrator.next_wake().map_or(longest, |wake| wake.millis_since(self.time()) * MILLI);
+        let idle = self.next_wake().map_or(longest, |wake| wake.millis_since(self.time()) * MILLI);
         self.now += (idle.min(longest) / SECOND).max(1) * SECOND;
         self.decide();
         mem::replace(&mut self.checked, Ok(()))
