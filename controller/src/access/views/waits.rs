@@ -102,8 +102,9 @@ fn link_task<'a>(state: &'a State, task: &'a Task) -> Option<Link<'a>> {
     let wait = state.find_wait(task);
     let view = convert_task(state, task);
     let reason = match wait {
+        // The message of a task without a node also has the progress of its CSI volumes.
+        Some(Wait::Node { .. }) | None if !view.message.is_empty() => view.message,
         Some(wait) => wait.describe(state, service),
-        None if !view.message.is_empty() => view.message,
         None if view.node.is_empty() => "has no node yet".to_owned(),
         None => format!("its state is {} on {}", view.state, view.node),
     };

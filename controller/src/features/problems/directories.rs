@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::examiner::Examination;
 use crate::access::views::convert_volume;
-use wharf_model::{Binding, Service, Task, Volume, ids::Timestamp};
+use wharf_model::{Binding, Service, Volume, ids::Timestamp};
 use wharf_problems::{
     describe_hidden_volume, describe_split_path, describe_superseded_data, find_conflict_problem,
     find_split_problem,
@@ -19,26 +19,6 @@ use wharf_replicated::{directories::list_unshared_volumes, state::State};
 /// Time between two examinations of such a problem. It is polled, because a change of another object can end
 /// it.
 const INTERVAL: Duration = Duration::from_secs(5);
-
-/// Returns the volumes that bind a task to a node, as pairs of volume name and node name.
-///
-/// Users are advised to move all volumes to the node of the first one. So the volumes that cannot be moved
-/// come first. These are the ones that are not stored in a directory of the agent (`!is_directory()`).
-pub(super) fn list_volume_homes<'a>(state: &'a State, task: &Task) -> Vec<(&'a str, &'a str)> {
-    let names = state.volumes_of(task);
-    let mut volumes = Vec::from_iter(names.iter().filter_map(|name| state.volume(name)));
-    volumes.retain(|volume| volume.data.count_homes() == 1 && !volume.is_shared() && volume.csi.is_none());
-    volumes.sort_by(|first, second| {
-        (first.spec.is_directory(), &first.name).cmp(&(second.spec.is_directory(), &second.name))
-    });
-    volumes.dedup_by(|first, second| first.name == second.name);
-    let homes = volumes.into_iter();
-    homes
-        .filter_map(|volume| {
-            Some((&*volume.name, state.node(volume.data.list_homes().next()?)?.name.as_str()))
-        })
-        .collect()
-}
 
 impl Examination {
     /// Adds the split and conflict problems of a volume, if it holds a relative path of a Compose project,

@@ -7,22 +7,22 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{directories::list_volume_homes, examiner::Examination};
+use super::examiner::Examination;
 use crate::access::views::{convert_service, convert_task};
 use wharf_diagnosis::{
-    UnplacedReason, explain_rollback, explain_unplaced, find_image_problem, offer_way_back, suspect_update,
+    explain_rollback, explain_unplaced, find_image_problem, offer_way_back, suspect_update,
 };
 use wharf_leader::{image_updates::assess, routing::has_host_route};
 use wharf_model::{
-    Availability, Node, NodeState, Service, Slot, StopReason, Task, TaskState,
+    Availability, Node, NodeState, Service, StopReason, Task, TaskState,
     ids::{NodeId, Timestamp},
 };
 use wharf_problems::{
-    Kind, NodeAbsence, Severity, StrandedVolume, TypedProblem, Work, find_ended_server, find_logged_task,
-    find_next_deadline, find_service_problem, is_settled,
+    Kind, Severity, TypedProblem, Work, find_ended_server, find_logged_task, find_next_deadline,
+    find_service_problem, is_settled,
 };
 use wharf_proto::v1::{Problem, Remedy};
-use wharf_replicated::state::{Candidate, Reason, State, check_eligibility, check_placement_rules};
+use wharf_replicated::state::{Obstacle, State, Wait};
 use wharf_units::CommandLine;
 
 /// Largest number of slots that are passed to `wharf-problems`. One slot is enough to explain a problem.
@@ -109,14 +109,11 @@ pub(super) fn examine_service(
     match &mut problem {
         Some(problem) if problem.kind() == Some(Kind::NoNode) => {
             let last_tasks = slots.iter().filter_map(|tasks| tasks.last());
-            let unplaced: Vec<&Task> =
-                last_tasks.filter(|task| task.node.is_none()).map(|task| &***task).collect();
-            if let Some(reason) = find_unplaced_reason(state, &unplaced, view.unplaceable) {
-                explain_unplaced(problem, state, &reason, now);
-                mentions_backup_age = matches!(
-                    reason,
-                    UnplacedReason::StrandedVolume(_) | UnplacedReason::PinnedToAbsentNode(_)
-                );
+            let waits = last_tasks.filter_map(|task| state.find_wait(task));
+            if let Some(obstacle) = choose_obstacle(waits, view.unplaceable) {
+                explain_unplaced(problem, state, &obstacle, now);
+                mentions_backup_age =
+                    matches!(obstacle, Obstacle::StrandedVolume(_) | Obstacle::PinnedToAbsentNode(_));
             }
         }
         Some(problem) if problem.kind() == Some(Kind::UpdateRolledBack) => {
@@ -169,121 +166,18 @@ fn offer_start(problem: &mut Problem, state: &State, service: &Service) {
     }
 }
 
-/// Returns what keeps the `tasks` of a service from every node, if a further node would not help.
-/// `is_unplaceable` says that no node meets the service's own placement rules.
-fn find_unplaced_reason<'a>(
-    state: &'a State,
-    tasks: &[&Task],
-    is_unplaceable: bool,
-) -> Option<UnplacedReason<'a>> {
-    if let Some((task, volume)) =
-        tasks.iter().find_map(|task| Some((*task, find_stranded_volume(state, task)?)))
-    {
-        return Some(if excludes_other_nodes(state, task, volume.name) {
-            UnplacedReason::PinnedToAbsentNode(volume)
-        } else {
-            UnplacedReason::StrandedVolume(volume)
-        });
-    }
-    if tasks.iter().any(|task| has_busy_volume(state, task)) {
-        return Some(UnplacedReason::BusyVolume);
-    }
-    let task = tasks.first()?;
-    let vanished = state.volumes_of(task).into_iter().find_map(|name| {
-        let volume = state.volume(&name)?;
-        volume.data.list_missing().any(|node| volume.data.has_vanished_on(node)).then_some(&*volume.name)
+/// Returns the obstacle that the advice is about, because a problem has only one. `is_unplaceable` says that
+/// no node meets the service's own placement rules.
+fn choose_obstacle<'a>(waits: impl Iterator<Item = Wait<'a>>, is_unplaceable: bool) -> Option<Obstacle<'a>> {
+    let obstacles = waits.filter_map(|wait| match wait {
+        Wait::Node { obstacle: Some(Obstacle::WritersTogether), .. } if is_unplaceable => None,
+        Wait::Node { obstacle, .. } => obstacle,
+        _ => None,
     });
-    if let Some(name) = vanished {
-        return Some(UnplacedReason::VanishedVolume(name));
-    }
-    let homes = list_volume_homes(state, task);
-    if homes.windows(2).any(|pair| pair[0].1 != pair[1].1) {
-        return Some(UnplacedReason::PartedVolumes(homes));
-    }
-    find_rule_conflict(state, task, homes.first().copied()).or_else(|| {
-        (!is_unplaceable && state.follows_other_writers(task)).then_some(UnplacedReason::WritersTogether)
-    })
-}
-
-/// Returns the reason if a replica's placement rules exclude the node of its data, or leave only an inactive
-/// node. `home` has the names of one of its volumes, and of that volume's node.
-fn find_rule_conflict<'a>(
-    state: &'a State,
-    task: &Task,
-    home: Option<(&'a str, &'a str)>,
-) -> Option<UnplacedReason<'a>> {
-    let (Some(template), Slot::Replica(_)) = (state.template_of(task), task.slot) else { return None };
-    let candidate = Candidate { template, service: task.service, slot: task.slot };
-    let fitting = Vec::from_iter(state.nodes().filter(|node| check_placement_rules(candidate, node).is_ok()));
-    if let Some((name, node)) = home
-        && fitting.iter().all(|other| other.name != node)
-    {
-        let can_move = state.volume(name).is_some_and(|volume| volume.spec.is_directory());
-        let target = fitting.into_iter().find(|other| check_eligibility(state, candidate, other).is_ok());
-        let target = target.filter(|_| can_move).map(|other| other.name.as_str());
-        return Some(UnplacedReason::ExcludedVolume { name, node, target });
-    }
-    let [only] = fitting[..] else { return None };
-    let is_inactive = matches!(check_eligibility(state, candidate, only), Err(Reason::Unavailable));
-    let data_nodes = state.list_data_nodes(candidate);
-    let would_help = is_inactive && (data_nodes.is_empty() || data_nodes.contains(&only.id));
-    would_help.then_some(UnplacedReason::InactiveNode(only.name.as_str()))
-}
-
-/// Returns whether there are nodes besides that of the volume `name`, and the task's placement rules exclude
-/// them all. The task of a global service belongs to its node, whatever its rules are.
-fn excludes_other_nodes(state: &State, task: &Task, name: &str) -> bool {
-    let (Some(template), Some(volume), Slot::Replica(_)) =
-        (state.template_of(task), state.volume(name), task.slot)
-    else {
-        return false;
-    };
-    let candidate = Candidate { template, service: task.service, slot: task.slot };
-    let mut others = state.nodes().filter(|node| !volume.data.is_on(node.id)).peekable();
-    others.peek().is_some() && others.all(|node| check_placement_rules(candidate, node).is_err())
-}
-
-/// Returns whether a volume of the task is being moved, or is reserved (`hold`) for an operation such as a
-/// restore.
-fn has_busy_volume(state: &State, task: &Task) -> bool {
-    let names = state.volumes_of(task);
-    let mut volumes = names.iter().filter_map(|name| state.volume(name));
-    volumes.any(|volume| volume.hold.is_some() || volume.moving.is_some()) || state.has_held_path(task)
-}
-
-/// Returns a volume of a task whose only node is removed, not ready or drained.
-fn find_stranded_volume<'a>(state: &'a State, task: &Task) -> Option<StrandedVolume<'a>> {
-    let names = state.volumes_of(task);
-    let volumes = || names.iter().filter_map(|name| state.volume(name));
-    volumes().find_map(|volume| {
-        let is_local = volume.data.count_homes() == 1 && !volume.is_shared() && volume.csi.is_none();
-        if !is_local {
-            return None;
-        }
-        let (id, recorded_name) = volume.data.list_named_homes().next()?;
-        let absence = match state.node(id) {
-            None => NodeAbsence::Removed,
-            Some(node) if node.status.state != NodeState::Ready => NodeAbsence::Lost,
-            Some(node) if node.availability == Availability::Drained => NodeAbsence::Drained,
-            Some(_) => return None,
-        };
-        let candidate =
-            Candidate { template: state.template_of(task)?, service: task.service, slot: task.slot };
-        let is_usable = |node: &&Arc<Node>| {
-            node.status.state == NodeState::Ready
-                && node.availability == Availability::Active
-                && check_placement_rules(candidate, node).is_ok()
-        };
-        // Suggest a node for the restore. The task needs all its volumes on one node, so prefer the nodes of
-        // its other volumes.
-        let homes = volumes().flat_map(|other| other.data.list_homes()).filter_map(|id| state.node(id));
-        Some(StrandedVolume {
-            name: &volume.name,
-            node: state.node(id).map_or(&**recorded_name, |node| node.name.as_str()),
-            absence,
-            last_backup: volume.backups.last_good.as_ref().map(|backup| backup.at),
-            other_node: homes.chain(state.nodes()).find(is_usable).map(|node| node.name.as_str()),
-        })
+    obstacles.min_by_key(|obstacle| match obstacle {
+        Obstacle::StrandedVolume(_) | Obstacle::PinnedToAbsentNode(_) => 0,
+        Obstacle::BusyVolume => 1,
+        _ => 2,
     })
 }
 

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::{directories::list_volume_homes, examiner::Examination};
+use super::examiner::Examination;
 use wharf_diagnosis::{find_removed_service, find_return_problem};
 use wharf_model::{Service, ids::Timestamp};
 use wharf_problems::{describe_split_network, describe_split_ports};
@@ -24,7 +24,7 @@ pub(super) fn examine_stack(state: &State, stack: &str, now: Timestamp) -> Exami
         problems.push(describe_split_network(&split, &state.node_name(split.node)));
     }
     if let Some(split) = state.find_split_ports(stack) {
-        let homes = list_volume_homes(state, split.task);
+        let homes = state.list_volume_homes(split.task);
         let volumes: Vec<&str> = homes.into_iter().map(|(name, _)| name).collect();
         problems.push(describe_split_ports(&split, &state.node_name(split.node), &volumes));
     }

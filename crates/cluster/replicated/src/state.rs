@@ -120,7 +120,7 @@ pub use silent_cluster::{ACTIVATE_COMMAND, OUTSIDE_LABEL, describe_shared_writer
 pub use slot_claims::SlotClaim;
 pub use snapshot::SnapshotItem;
 pub use volumes::{copies::KnownCopy, deleted::KeepObstacle, events::describe_pause, users::VolumeUsers};
-pub use waits::{Unmet, Wait};
+pub use waits::{NodeAbsence, Obstacle, StrandedVolume, Unmet, Wait};
 
 use crate::{
     command::{Command, Envelope},

@@ -14,7 +14,7 @@ use wharf_replicated::{
     access::find_volume_owner,
     backup::find_default_start,
     notices::{UnsavedData, describe_ended_backups, list_unsaved_data},
-    state::State,
+    state::{NodeAbsence, State, StrandedVolume},
 };
 
 use crate::{
@@ -158,32 +158,6 @@ pub(crate) fn describe_last_backup(time: Option<Timestamp>, now: Timestamp) -> S
         Some(time) => format!("Its last good backup is {} old.", format_span(now.duration_since(time))),
         None => "It has no backup.".to_owned(),
     }
-}
-
-/// Volume that a task needs, but whose node cannot run tasks.
-#[derive(Clone, Copy, Debug)]
-pub struct StrandedVolume<'a> {
-    /// Name of the volume.
-    pub name: &'a str,
-    /// Name of its node.
-    pub node: &'a str,
-    /// Reason why this node runs no tasks.
-    pub absence: NodeAbsence,
-    /// Time of its last good backup.
-    pub last_backup: Option<Timestamp>,
-    /// Name of a node to which the volume could be moved or restored.
-    pub other_node: Option<&'a str>,
-}
-
-/// Reason why the node of a volume runs no tasks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NodeAbsence {
-    /// It is drained, and still answers.
-    Drained,
-    /// It does not answer.
-    Lost,
-    /// It has left the cluster.
-    Removed,
 }
 
 /// Replaces the remedies of a service that finds no node because of a stranded volume. The default advice, to

@@ -62,9 +62,8 @@ mod trust;
 
 pub use backup_warnings::{find_unshared_warning, read_backup_warnings};
 pub use backups::{
-    NodeAbsence, StrandedVolume, advise_empty_start, explain_stranded_volume, find_backup_problem,
-    find_ended_backups_problem, find_overdue_default_time, find_overdue_time, find_undecided_backups,
-    find_unsaved_data_problems,
+    advise_empty_start, explain_stranded_volume, find_backup_problem, find_ended_backups_problem,
+    find_overdue_default_time, find_overdue_time, find_undecided_backups, find_unsaved_data_problems,
 };
 pub use certificates::find_certificate_problems;
 pub use clocks::{Timing, find_clock_problem, find_timing_problems};

@@ -290,7 +290,7 @@ fn find_missing_node(service: &Service) -> Option<Problem> {
         return None;
     }
     let reason = service.unplaced.get(&service.template)?;
-    // The leader replaces this advice if the state shows an `UnplacedReason`.
+    // The leader replaces this advice if the `Wait` of a task names an obstacle.
     let text = "Add or activate a node, or lower the service's demands. To compare them:";
     let rules = "No node meets its placement rules. If they are wrong, correct them, and run:";
     let mut remedies = Vec::from_iter(service.unplaceable.then(|| offer_apply(rules)));

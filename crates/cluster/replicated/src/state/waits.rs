@@ -5,7 +5,10 @@
 //! ([`State::find_task_wait`]). [`Wait::awaited_service`] leads to the next link of a chain. Decisions read
 //! the value, and `text` puts it into words for users.
 
+mod obstacles;
 mod text;
+
+pub use obstacles::{NodeAbsence, Obstacle, StrandedVolume};
 
 use super::{State, dependency, needs};
 use std::collections::BTreeSet;
@@ -47,6 +50,13 @@ pub enum Wait<'a> {
     },
     /// The return of the only node on which this other service can have its ports at an address.
     PortNode(&'a Node, &'a Service),
+    /// A node that fits. The scheduler has rejected all, so this holds nothing back by itself.
+    Node {
+        /// Reason that the scheduler has recorded, for users.
+        reason: &'a str,
+        /// Cause for which a further node would not help.
+        obstacle: Option<Obstacle<'a>>,
+    },
 }
 
 /// What a service of `depends_on` has yet to do.
@@ -80,7 +90,8 @@ impl Wait<'_> {
             | Wait::Point
             | Wait::PathReport(_)
             | Wait::Room { .. }
-            | Wait::PortNode(..) => None,
+            | Wait::PortNode(..)
+            | Wait::Node { .. } => None,
         }
     }
 }
@@ -117,13 +128,18 @@ impl State {
         if service.waits.contains(&version) { self.find_service_wait(service, version) } else { None }
     }
 
-    /// Returns what a task waits for, at whichever gate it is.
+    /// Returns what a task waits for, at whichever gate it is. This may visit all nodes.
     #[must_use]
-    pub fn find_wait(&self, task: &Task) -> Option<Wait<'_>> {
-        if task.node.is_none() && task.is_wanted() {
-            return self.find_recorded_wait(self.service(task.service)?, task.template_version);
+    pub fn find_wait<'a>(&'a self, task: &'a Task) -> Option<Wait<'a>> {
+        if task.node.is_some() || !task.is_wanted() {
+            return self.find_task_wait(task);
         }
-        self.find_task_wait(task)
+        let service = self.service(task.service)?;
+        if service.waits.contains(&task.template_version) {
+            return self.find_service_wait(service, task.template_version);
+        }
+        let reason: &str = service.unplaced.get(&task.template_version)?;
+        Some(Wait::Node { reason, obstacle: obstacles::find_obstacle(self, task) })
     }
 
     /// Returns whether a successor of `service` waits for the data of another service, whose successors wait

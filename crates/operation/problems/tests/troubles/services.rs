@@ -1,17 +1,15 @@
 //! Services and jobs.
 
 use crate::{HOUR, MINUTE, NOW, list_commands};
-use wharf_diagnosis::{UnplacedReason, explain_unplaced};
+use wharf_diagnosis::explain_unplaced;
 use wharf_model::ids::Timestamp;
-use wharf_problems::{
-    NodeAbsence, StrandedVolume, find_ended_server, find_next_deadline, find_service_problem, list_at_once,
-};
+use wharf_problems::{find_ended_server, find_next_deadline, find_service_problem, list_at_once};
 use wharf_proto::{
     display::format_running,
     remedies::RemedyKind,
     v1::{JobRun, Problem, Remedy, Rollout, Schedule, Service, ServiceSpec, Task, service_spec::Mode},
 };
-use wharf_replicated::state::State;
+use wharf_replicated::state::{NodeAbsence, Obstacle, State, StrandedVolume};
 use wharf_units::CommandLine;
 
 fn create_service() -> Service {
@@ -147,12 +145,7 @@ fn a_service_that_waits_for_its_volume_is_told_how_to_get_the_data() {
         let mut problem = Problem::default();
         let volume =
             StrandedVolume { name: "data", node: "a1", absence, last_backup, other_node: Some("a2") };
-        explain_unplaced(
-            &mut problem,
-            &State::default(),
-            &UnplacedReason::StrandedVolume(volume),
-            Timestamp(NOW),
-        );
+        explain_unplaced(&mut problem, &State::default(), &Obstacle::StrandedVolume(volume), Timestamp(NOW));
         assert!(
             list_commands(&problem).ends_with(&[command]) && problem.reason.ends_with(reason),
             "{problem:?}"
@@ -308,7 +301,7 @@ fn writers_of_one_path_are_not_advised_to_add_a_node() {
     let mut service = create_service();
     service.unplaced.insert(service.template, "2 of 2 nodes: not enough memory".to_owned());
     let mut problem = find_service_problem(&service, &[], Timestamp(NOW)).unwrap();
-    explain_unplaced(&mut problem, &State::default(), &UnplacedReason::WritersTogether, Timestamp(NOW));
+    explain_unplaced(&mut problem, &State::default(), &Obstacle::WritersTogether, Timestamp(NOW));
     assert!(problem.remedies[0].text.contains(":ro"), "{problem:?}");
 }
 
@@ -317,7 +310,7 @@ fn a_volume_on_an_excluded_node_is_no_reason_to_add_a_node() {
     let mut service = create_service();
     service.unplaced.insert(service.template, "1 of 2 nodes: constraint node.hostname==a2".to_owned());
     let mut problem = find_service_problem(&service, &[], Timestamp(NOW)).unwrap();
-    let reason = UnplacedReason::ExcludedVolume { name: "data", node: "a1", target: Some("a2") };
+    let reason = Obstacle::ExcludedVolume { name: "data", node: "a1", target: Some("a2") };
     explain_unplaced(&mut problem, &State::default(), &reason, Timestamp(NOW));
     assert_eq!(problem.remedies.len(), 2, "{problem:?}");
     assert!(problem.remedies[0].text.contains("exclude a1, which has the volume data"), "{problem:?}");

@@ -23,6 +23,7 @@ impl Wait<'_> {
             Wait::PathReport(path) => {
                 format!("the node of another task to tell whether {path} is a directory on its own disk")
             }
+            Wait::Node { reason, .. } => return reason.to_owned(),
             Wait::Task(task) => return describe_task(state, task, waiting),
             Wait::Room { is_preempted: true } => {
                 return "waits until other tasks have stopped to make room for it".to_owned();
