@@ -2,17 +2,19 @@
 //!
 //! Users deploy random stacks and change them while faults happen. Then everything that can work has to work,
 //! and the rest has to be in the list of problems. After the users have repaired what they can, the list may
-//! only contain what still does not work. At last, a plan is compared with its effects. A healthy cluster has
-//! neither faults nor bad releases, and must get no message.
+//! only contain what still does not work. If something is left, users lift its causes, and everything has to
+//! work. Otherwise, a plan is compared with its effects. A healthy cluster has neither faults nor bad
+//! releases, and must get no message.
 //!
 //! * [`stacks`], [`release`]: generated stacks and their images; `projects`, `users`, `visitors`: the world
 //!   around the cluster
 //! * [`platform`]: the cluster; `loops`: the leader's loops for the features
-//! * `observer`, `data`, `troubles`, `plans`, `needs`: the checks; `report`: their results
+//! * `observer`, `data`, `troubles`, `causes`, `plans`, `needs`: the checks; `report`: their results
 //! * `compose`: a last part of a run, for the behaviour of Docker Compose
 //! * `disks`: the variant with standbys, recoveries and faults of disks; `single_release`: a run with one
 //!   chosen release
 
+mod causes;
 mod compose;
 mod data;
 mod disks;
@@ -217,7 +219,8 @@ impl Scenario {
         self.check_outcome()
     }
 
-    /// Examines the cluster before and after its users have repaired what they can, and then checks a plan.
+    /// Examines the cluster before and after its users have repaired what they can. Then it lifts the
+    /// remaining causes, or checks a plan.
     fn check_outcome(&mut self) -> Checked {
         self.expect(VERDICT_TIMEOUT, |_| Vec::new())?;
         self.activate_nodes();
@@ -225,16 +228,21 @@ impl Scenario {
         self.wait_for_rest()?;
         self.examine(|_| Vec::new())?;
 
-        self.observer.is_calm = false;
-        self.repair();
-        self.wait_until_rest(|scenario| scenario.promote_canaries(0))?;
-        self.repeat_backups();
+        self.repair_and_rest()?;
         self.examine(Scenario::list_false_alarms)?;
         if let Some(detail) = self.observer.dropped_runs.values().next().cloned() {
             self.findings.add(Check::RunLost, "", detail);
         }
         self.observer.is_calm = false;
-        self.check_plans()
+        if self.list_remaining_troubles().is_empty() { self.check_plans() } else { self.lift_causes() }
+    }
+
+    fn repair_and_rest(&mut self) -> Checked {
+        self.observer.is_calm = false;
+        self.repair();
+        self.wait_until_rest(|scenario| scenario.promote_canaries(0))?;
+        self.repeat_backups();
+        Ok(())
     }
 
     fn run_healthy(&mut self, hours: u64) -> Checked {

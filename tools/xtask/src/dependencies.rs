@@ -119,6 +119,9 @@ pub fn check(metadata: &Metadata) -> Vec<String> {
 pub fn check_simulations(root: &Path) -> Result<Vec<String>> {
     let mut files = find_rust_files(&root.join("tests/sim/src/checks"))?;
     files.push(root.join("tests/sim/src/checks.rs"));
+    files.extend(
+        ["causes.rs", "needs.rs", "troubles.rs"].map(|name| root.join("tests/sim/src/features").join(name)),
+    );
     files.push(root.join("crates/cluster/leader/tests/behaviour/random/final_state.rs"));
     let mut problems = Vec::new();
     for file in files {

@@ -10,7 +10,7 @@ use crate::{rng::Rng, workload::declare_volumes};
 use std::{collections::BTreeMap, sync::Arc};
 use wharf_model::{
     BackupPolicy, Condition, CopyMode, Dependency, FileKind, ImagePolicy, NetworkSpec, Schedule, SourceSpec,
-    StackSpec, VolumeSpec, ids::Millis,
+    StackSpec, TaskTemplate, VolumeSpec, ids::Millis,
 };
 use wharf_proto::v1;
 use wharf_replicated::state::State;
@@ -112,6 +112,16 @@ pub struct ServicePlan {
     files: Vec<FileKind>,
 }
 
+/// Settings that users have given up, so that all tasks get nodes. Each step includes the earlier ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Lift {
+    Nothing,
+    /// Reservations, placement rules, devices and ports.
+    Demands,
+    /// Mounts. Their data may have gone with its node, or be on several nodes.
+    Data,
+}
+
 /// Content of a project at one time.
 #[derive(Clone, Debug)]
 pub struct Blueprint {
@@ -131,6 +141,7 @@ pub struct Blueprint {
     pub backup: Option<BackupPolicy>,
     /// True if its only data is in the volumes of [`crate::scenario::copies`].
     pub is_guest: bool,
+    pub(super) lift: Lift,
     network: NetworkSpec,
     climate: Climate,
 }
@@ -166,6 +177,7 @@ impl Blueprint {
             file_version: 1,
             backup: rng.chance(0.6).then(|| draw_backup(rng, climate)),
             is_guest: false,
+            lift: Lift::Nothing,
             network: objects::draw_network(rng, project, climate),
             climate,
         }
@@ -206,10 +218,26 @@ impl Blueprint {
         }
         let data = VolumeSpec { backup: self.backup.clone().map(Arc::new), ..VolumeSpec::default() };
         spec.volumes.extend(["data", "files"].map(|name| (format!("{stack}_{name}"), data.clone())));
-        self.add_directories(state, &mut spec);
+        if self.lift >= Lift::Demands {
+            spec.services.values_mut().for_each(|service| drop_demands(&mut service.template));
+        }
+        if self.lift == Lift::Data {
+            spec.services.values_mut().for_each(|service| service.template.container.mounts.clear());
+        } else {
+            self.add_directories(state, &mut spec);
+        }
         self.add_files(&mut spec);
         spec
     }
+}
+
+fn drop_demands(template: &mut TaskTemplate) {
+    template.resources.reservations.memory = 0;
+    template.placement.constraints.clear();
+    template.placement.affinities.clear();
+    template.placement.max_replicas_per_node = 0;
+    template.container.devices.requests.clear();
+    template.container.ports.clear();
 }
 
 fn draw_dependencies(

@@ -2,6 +2,7 @@
 
 use super::{
     Scenario,
+    causes::{has_given_up, is_broken, lacks_node},
     needs::{is_asleep, is_stopped, list_awaited, list_needs},
     projects::find_project,
     release::Release,
@@ -10,11 +11,10 @@ use super::{
 use crate::checks::Check;
 use std::{collections::BTreeSet, sync::Arc};
 use wharf_model::{
-    DeploymentState, ExecutionState, Mode, NetworkDriver, RestartCondition, Service, Source, Task, TaskState,
-    Volume, ids::Timestamp,
+    DeploymentState, ExecutionState, Mode, NetworkDriver, Service, Source, Volume, ids::Timestamp,
 };
 use wharf_proto::v1::Problem;
-use wharf_replicated::{backup::find_backup_policy, state::State};
+use wharf_replicated::backup::find_backup_policy;
 
 /// Something that does not work.
 pub(super) struct Trouble {
@@ -36,45 +36,6 @@ impl Trouble {
     }
 }
 
-fn is_broken(state: &State, service: &Service) -> bool {
-    let of_tasks = state.tasks_of(service.id).filter(|task| task.is_wanted());
-    let mut releases = of_tasks
-        .filter_map(|task| Release::of_task(state, task))
-        .chain(Release::of(&service.spec.template.container));
-    releases.any(|release| release.breaks(&service.name.service))
-}
-
-fn lacks_node(service: &Service) -> bool {
-    service.unplaced.keys().any(|version| !service.waits.contains(version))
-}
-
-/// Returns whether a slot has no task, and its restart policy may allow that.
-fn has_given_up(state: &State, service: &Service) -> bool {
-    !service.skips_run()
-        && state.slots_of(service.id).any(|(_, tasks)| {
-            let is_limited = |task: &Task| {
-                let policy = state.template_of(task).map(|template| &template.restart);
-                policy.is_some_and(|policy| {
-                    policy.condition != RestartCondition::Any || policy.max_attempts.is_some()
-                })
-            };
-            // The present version of a global service may not be meant for this node.
-            let is_obsolete = |task: &Task| {
-                service.spec.mode.is_global() && task.template_version != service.template_version
-            };
-            // A task of a job can complete after it has got a successor, which is then stopped.
-            let is_done = |task: &Task| {
-                service.spec.mode.is_job()
-                    && task.template_version == service.template_version
-                    && task.status.state == TaskState::Complete
-            };
-            tasks.iter().all(|task| !task.is_wanted() && !is_done(task))
-                && tasks.last().is_some_and(|last| {
-                    last.status.state != TaskState::Complete && is_limited(last) && !is_obsolete(last)
-                })
-        })
-}
-
 impl Scenario {
     /// Returns all that does not work. Runs and backups have to succeed after `since`.
     pub(super) fn list_troubles(&self, since: Timestamp) -> Vec<Trouble> {
@@ -83,7 +44,7 @@ impl Scenario {
         for service in state.services().filter(|service| !service.removing && !is_stopped(service)) {
             let of_service = self.judge_needs(service).or_else(|| {
                 let (check, detail) = self.judge_service(service, since)?;
-                Some((check, detail, check == Check::ProblemMissed || self.has_excuse(service)))
+                Some((check, detail, check == Check::ProblemMissed || !self.must_work(service)))
             });
             troubles.extend(of_service.map(|(check, detail, has_cause)| Trouble {
                 check,
@@ -105,34 +66,6 @@ impl Scenario {
         let nodes = BTreeSet::from_iter(tasks.filter(|task| task.is_wanted()).filter_map(|task| task.node));
         let network = state.network(&format!("{stack}_default"));
         nodes.len() > 1 && network.is_some_and(|network| network.spec.driver == NetworkDriver::Bridge)
-    }
-
-    /// Returns whether something that only a person can mend keeps a service from working.
-    fn has_excuse(&self, service: &Service) -> bool {
-        let state = &*self.state;
-        let awaited = list_awaited(&self.state, service);
-        // A server that has worked keeps its last good version while an update is held up.
-        let is_first_start = |other: &&Service| !self.observer.have_worked.contains(&other.id);
-        // A user may have stopped the old version for the update, so it does not start again.
-        let is_started_anew = |other: &&Service| {
-            self.observer.changed_by_hand.contains(&other.name)
-                && other.has_open_update()
-                && state.tasks_of(other.id).all(|task| task.node.is_none())
-        };
-        let waits_with_new_slots = service.spec.scale.is_none()
-            && service.has_open_update()
-            && list_working_tasks(&*self.platform, state, service).next().is_some();
-        let needs_update = service.spec.mode.is_job()
-            || waits_with_new_slots
-            || awaited.iter().any(is_started_anew)
-            || awaited.iter().filter(|other| !other.spec.mode.is_job()).any(is_first_start);
-        awaited.iter().any(|other| {
-            let has_failed = is_broken(state, other) || has_given_up(state, other);
-            (lacks_node(other) && (needs_update || !other.spec.mode.is_job()))
-                || is_stopped(other)
-                || (has_failed && (needs_update || !other.spec.mode.is_job()))
-                || ((other.is_paused() || other.runs_canary()) && needs_update)
-        })
     }
 
     /// Checks the services that the running tasks of a service need.
@@ -211,7 +144,7 @@ impl Scenario {
             detail: format!("{} gets no backup: {:?}", volume.name, history.failure),
             has_cause: has_failed_in_faults
                 || state.is_volume_lost(volume)
-                || users.any(|user| self.has_excuse(user)),
+                || users.any(|user| !self.must_work(user)),
             subjects: vec![volume.name.to_string()],
         })
     }
