@@ -68,9 +68,8 @@ pub(super) async fn run(services: Arc<Services>, unit: Arc<Unit>) {
 async fn keep_growing(unit: &Arc<Unit>) -> Infallible {
     loop {
         let blocking_unit = unit.clone();
-        if let Err(error) =
-            run_blocking(move || blocking_unit.store.grow(0)).await.map_err(anyhow::Error::from)
-        {
+        let grow = move || blocking_unit.store.grow(/* bytes */ 0, blocking_unit.find_limit());
+        if let Err(error) = run_blocking(grow).await.map_err(anyhow::Error::from) {
             tracing::warn!(
                 unit = unit.id,
                 error = format_error(&error),

@@ -105,7 +105,8 @@ impl TreeCopy {
     fn begin_into_store(store: &Store, source: &Path, target: PathBuf) -> io::Result<Self> {
         let bytes = measure(source)?;
         delete(&target)?;
-        store.grow(bytes)?;
+        // Only this copy needs space ahead. The unit's own loop reserves what its limit calls for.
+        store.grow(bytes, /* size_limit */ Some(bytes))?;
         TreeCopy::begin(source, target, bytes)
     }
 

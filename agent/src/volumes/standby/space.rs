@@ -1,7 +1,7 @@
 //! Size of the file of a *store*, the btrfs with the data of replicated volumes. All functions block.
 //!
 //! ```text
-//! 0                        end        end + HEADROOM                             size
+//! 0                        end        end + headroom                             size
 //! | chunks of btrfs        | headroom | hole: the spare space of the node's disk |
 //! |<---- reserved on the disk ------->|
 //! ```
@@ -23,8 +23,10 @@ use wharf_files::parent;
 
 use super::store::{FIRST_SIZE, count_spare_bytes, run};
 
-/// Space behind the last chunk that is reserved on the node's disk.
-const HEADROOM: u64 = 512 << 20;
+/// Bounds of the space behind the last chunk that is reserved on the node's disk. It takes the writes until
+/// the next adjustment, if others have filled the disk. The lower one has room for a new chunk of metadata.
+const MIN_HEADROOM: u64 = 128 << 20;
+const MAX_HEADROOM: u64 = 512 << 20;
 /// The size is a multiple of this number.
 const STEP: u64 = 16 << 20;
 /// Largest hole. A file on ext4 has at most 16 TiB.
@@ -104,6 +106,12 @@ impl Layout {
         (self.held + self.spare) / STEP * STEP
     }
 
+    /// Returns the length to reserve. The volumes cannot write more than their `size_limit` at once.
+    fn choose_reservation(self, size_limit: Option<u64>) -> u64 {
+        let headroom = size_limit.unwrap_or(MAX_HEADROOM).clamp(MIN_HEADROOM, MAX_HEADROOM);
+        (self.end + headroom).next_multiple_of(STEP).max(FIRST_SIZE)
+    }
+
     /// Returns a new size for the btrfs, unless the present size is close enough. The tolerance vanishes as
     /// the disk fills. No chunk is cut off, because btrfs would have to move it.
     fn choose_size(self) -> Option<u64> {
@@ -160,10 +168,16 @@ pub(super) struct Space {
 
 impl Space {
     /// Fits the btrfs at `root` to the node's disk, and reserves the space that it is about to use.
-    pub(super) fn adjust(&mut self, image: &Path, device: &Path, root: &Path) -> io::Result<()> {
+    pub(super) fn adjust(
+        &mut self,
+        image: &Path,
+        device: &Path,
+        root: &Path,
+        size_limit: Option<u64>,
+    ) -> io::Result<()> {
         let image = File::options().write(true).open(image)?;
         let mut layout = Layout::read(&image, root)?;
-        let needed = (layout.end + HEADROOM).next_multiple_of(STEP);
+        let needed = layout.choose_reservation(size_limit);
         if layout.held < needed + MIN_SURPLUS {
             self.surplus_since = None;
         } else if self.surplus_since.get_or_insert_with(Instant::now).elapsed() > SURPLUS_TIME {
@@ -248,6 +262,19 @@ mod tests {
         assert!(count() >= LENGTH, "the file takes {} bytes", count());
         space.repair(&image, count(), LENGTH).unwrap();
         assert!(!space.is_trimmed);
+    }
+
+    #[test]
+    fn the_headroom_follows_the_size_limit_within_its_bounds() {
+        let choose = |end: u64, limit: Option<u64>| {
+            let layout = Layout { size: 1 << 30, end: end << 20, held: FIRST_SIZE, spare: 1 << 30 };
+            layout.choose_reservation(limit.map(|limit| limit << 20)) >> 20
+        };
+        // The chunks of a store with 30 MiB of data on a disk of 1.3 GiB end at 277 MiB.
+        assert_eq!(choose(277, Some(200)), 480);
+        assert_eq!(choose(277, Some(4)), 416);
+        assert_eq!([choose(277, Some(10_000)), choose(277, None)], [800, 800]);
+        assert_eq!(choose(101, Some(4)), FIRST_SIZE >> 20, "btrfs cannot be smaller");
     }
 
     #[test]

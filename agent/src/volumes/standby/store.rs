@@ -281,11 +281,12 @@ impl Store {
         run("btrfs", &["filesystem", "sync"], &[&self.root()]).map(drop)
     }
 
-    /// Fits the file system to the free space of the node's disk. Fails if `bytes` more do not fit.
-    pub(super) fn grow(&self, bytes: u64) -> io::Result<()> {
+    /// Fits the file system to the free space of the node's disk. Fails if `bytes` more do not fit. A small
+    /// `size_limit` of its volumes needs less space ahead.
+    pub(super) fn grow(&self, bytes: u64, size_limit: Option<u64>) -> io::Result<()> {
         let device = self.device.lock();
         let Some(device) = device.as_deref() else { return Ok(()) };
-        self.space.lock().adjust(&self.directory.join(IMAGE_FILE), device, &self.root())?;
+        self.space.lock().adjust(&self.directory.join(IMAGE_FILE), device, &self.root(), size_limit)?;
         let found = statvfs(self.root())?;
         if found.f_bavail.saturating_mul(found.f_frsize) < bytes {
             return Err(describe_full_disk(bytes));
