@@ -155,8 +155,13 @@ impl Store {
     /// Stores a point as a needed one, after its files have reached the disk. That includes the live files:
     /// after a power failure, one of them could otherwise have the version in the point, but older content.
     pub(super) fn write(&self, manifest: &Manifest) -> io::Result<()> {
+        self.write_with(manifest, &File::open(&self.directory)?)
+    }
+
+    /// Like [`Store::write`], and fails if any write to the disk has failed since `directory` was opened.
+    fn write_with(&self, manifest: &Manifest, directory: &File) -> io::Result<()> {
         let name = &manifest.header.summary.name;
-        rustix::fs::syncfs(File::open(&self.directory)?)?;
+        rustix::fs::syncfs(directory)?;
         if !Store::is_permanent(name) {
             self.mark_needed(name)?;
         }
@@ -371,6 +376,9 @@ pub(super) fn create_file(path: &Path) -> io::Result<File> {
 /// Adds files to a store, and keeps them until it is dropped. Those that no point has by then are deleted.
 pub(super) struct Pool {
     store: Store,
+    /// It is opened before the first copy. A later descriptor would miss a failed write that the kernel has
+    /// reported to the job of another volume.
+    directory: File,
     held: Vec<u64>,
     /// True if a new point has all held files, so that there is nothing to delete.
     is_tidy: bool,
@@ -379,7 +387,8 @@ pub(super) struct Pool {
 impl Pool {
     pub(super) fn open(store: &Store) -> io::Result<Self> {
         store.create()?;
-        Ok(Pool { store: store.clone(), held: Vec::new(), is_tidy: false })
+        let directory = File::open(&store.directory)?;
+        Ok(Pool { store: store.clone(), directory, held: Vec::new(), is_tidy: false })
     }
 
     /// Keeps files from being deleted, if they exist.
@@ -420,7 +429,7 @@ impl Pool {
     /// Stores a point as [`Store::write`] does.
     pub(super) fn write(&mut self, manifest: &Manifest) -> io::Result<()> {
         let is_new = !self.store.locate(&manifest.header.summary.name, POINT_SUFFIX)?.exists();
-        self.store.write(manifest)?;
+        self.store.write_with(manifest, &self.directory)?;
         let kept: HashSet<u64> = manifest.contents().map(|content| content.file).collect();
         self.is_tidy = is_new && self.held.iter().all(|number| kept.contains(number));
         Ok(())

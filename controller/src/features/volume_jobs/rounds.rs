@@ -44,6 +44,11 @@ impl Rounds {
         self.last_duration = Some(duration);
         duration > SHORT_ROUND && is_shrinking && self.count < MAX_ROUNDS
     }
+
+    /// Like [`Rounds::record`], and also returns false after a first round that [`is_fresh`].
+    pub(super) fn record_unless_fresh(&mut self, duration: Duration) -> bool {
+        self.record(duration) && !(self.count == 1 && is_fresh(duration))
+    }
 }
 
 #[cfg(test)]
@@ -63,5 +68,15 @@ mod tests {
         assert_eq!(count(&[60_000, 5_000, 400, 200, 100]), Some(4));
         assert_eq!(count(&[60_000, 30_000, 29_000, 100]), Some(3));
         assert_eq!(count(&(0..20).map(|round| 1 << (30 - round)).collect::<Vec<_>>()), Some(10));
+    }
+
+    #[test]
+    fn only_a_first_round_counts_as_fresh() {
+        let record = |millis: &[u64]| {
+            let mut rounds = Rounds::default();
+            Vec::from_iter(millis.iter().map(|own| rounds.record_unless_fresh(Duration::from_millis(*own))))
+        };
+        assert_eq!(record(&[2_000]), [false]);
+        assert_eq!(record(&[2_001, 1_000, 100]), [true, true, false]);
     }
 }

@@ -39,8 +39,8 @@ impl Flusher {
         Ok(())
     }
 
-    /// Waits for the requests, so that they do not prolong a pause. The kernel reports a failed write only
-    /// once, so the copies must not be used after an error.
+    /// Waits for the requests, so that they do not prolong a pause. The copies must not be used after an
+    /// error.
     pub(super) fn finish(&mut self) -> io::Result<()> {
         let Some((sender, thread)) = self.thread.take() else { return Ok(()) };
         drop(sender);

@@ -7,7 +7,9 @@ use std::time::{Duration, SystemTime};
 use tokio_util::sync::CancellationToken;
 use wharf_proto::v1::{EstimatePoint, StepFailure};
 
+use super::super::content::BLOCK_SIZE;
 use super::super::{classify_failure, estimate, expiry};
+use super::faults::{Fault, inject};
 use super::{Disk, MIB, Node, create_wiki};
 use crate::volumes::room::make_room;
 use crate::volumes::snapshots::Snapshots;
@@ -108,6 +110,23 @@ fn a_point_that_does_not_fit_names_the_missing_space() {
     node.try_to_take("r1").unwrap_err();
     node.run("truncate -s -2M app.sqlite");
     assert_eq!(node.take("r1").shared_bytes, 0);
+}
+
+#[test]
+fn a_large_copy_is_flushed_in_its_round_unless_programs_are_paused() {
+    const SIZE: usize = 32 * MIB;
+    let node = Node::new(Disk::Ext4, 300);
+    node.write("film", SIZE);
+    let run_round = |number: usize, is_last: bool| {
+        let mut draft = node.begin().unwrap();
+        inject(Fault::Error(number), || draft.run_round(is_last).map(drop))
+    };
+    // Each block takes one call.
+    let blocks = SIZE / BLOCK_SIZE as usize;
+    let calls = (blocks..blocks + 16).find(|number| !run_round(*number, /* is_last */ true).1).unwrap();
+    let (result, has_failed) = run_round(calls, /* is_last */ false);
+    assert!(has_failed, "the round has made no further call");
+    assert!(result.is_err(), "the failure of the disk has gone unnoticed");
 }
 
 #[test]

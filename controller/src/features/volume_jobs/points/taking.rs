@@ -9,10 +9,7 @@ use futures::future::try_join_all;
 use super::lead::shorten;
 use super::nodes::{OpenData, open_all, run_each, wrap};
 use crate::features::volume_jobs::{
-    Job,
-    agent_job::find_step_failure,
-    back_up_before_update,
-    rounds::{Rounds, is_fresh},
+    Job, agent_job::find_step_failure, back_up_before_update, rounds::Rounds,
 };
 use wharf_leader::releases::points::can_back_up;
 use wharf_model::{CopyMode, DataId, PointData, ids::Timestamp};
@@ -58,6 +55,15 @@ fn prefers_backup(estimate: &PointEstimate, node_bytes: u64) -> bool {
         Some(room) => estimate.needed_bytes > 0 && node_bytes > room / 2,
         None => estimate.shared_bytes > 0,
     }
+}
+
+/// Returns the size of the copies that compete with those of `entry` for room, including these. Optional data
+/// gives way, so it does not send the application's own data to a backup.
+fn count_node_bytes(entry: &PointData, entries: &[PointData], estimates: &[PointEstimate]) -> u64 {
+    let is_rival =
+        |other: &PointData| other.node == entry.node && (entry.is_optional() || !other.is_optional());
+    let rivals = entries.iter().zip(estimates).filter(|(other, _)| is_rival(other));
+    rivals.fold(0, |sum, (_, other)| other.needed_bytes.saturating_add(sum))
 }
 
 /// Adds the ways on to the reason why data cannot be kept.
@@ -137,11 +143,7 @@ impl Copies {
         for (open, estimate) in all.into_iter().zip(&estimates) {
             let (entry, data) = (&open.entry, &open.entry.data);
             let has_repository = can_back_up(&state, data);
-            // Optional data gives way, so it does not send the application's own data to a backup.
-            let is_rival =
-                |other: &PointData| other.node == entry.node && (entry.is_optional() || !other.is_optional());
-            let neighbours = entries.iter().zip(&estimates).filter(|(other, _)| is_rival(other));
-            let node_bytes = neighbours.fold(0, |sum, (_, other)| other.needed_bytes.saturating_add(sum));
+            let node_bytes = count_node_bytes(entry, entries, &estimates);
             if entry.size_limit.is_some() && !estimate.omission.is_empty() {
                 omissions.push((data.clone(), anyhow!("{}", estimate.omission)));
             } else if estimate.shared_bytes > 0 && !has_repository {
@@ -191,11 +193,10 @@ impl Copies {
     pub(super) async fn run_rounds(mut self, job: &Job) -> Result<Self> {
         job.send_note("copying the data".to_owned());
         let mut rounds = Rounds::default();
-        let first = Instant::now();
         loop {
             let start = Instant::now();
             self.run_round().await?;
-            if is_fresh(first.elapsed()) || !rounds.record(start.elapsed()) {
+            if !rounds.record_unless_fresh(start.elapsed()) {
                 return Ok(self);
             }
         }
@@ -249,33 +250,81 @@ impl Copies {
 
 /// Names of the volumes that need a backup before their point.
 pub(super) struct Backups {
-    names: Vec<Arc<str>>,
-    /// Those without which the point fails. The others are copied if they fit, and left out otherwise.
+    /// Those without which the point fails.
     required: Vec<Arc<str>>,
+    /// Those that are otherwise copied if they fit, or left out.
+    optional: Vec<Arc<str>>,
 }
 
 pub(super) fn plan_backups(copies: &Copies) -> Option<Backups> {
     let lacking = copies.parts.iter().filter(|part| matches!(part.keeping, Keeping::LacksBackup));
-    let entries = lacking.map(|part| &part.open.entry);
-    let get_name = |entry: &PointData| Arc::<str>::from(entry.data.as_str());
-    let names = Vec::from_iter(entries.clone().map(get_name));
-    let required = Vec::from_iter(entries.filter(|entry| !entry.is_optional()).map(get_name));
-    (!names.is_empty()).then_some(Backups { names, required })
+    let mut backups = Backups { required: Vec::new(), optional: Vec::new() };
+    for entry in lacking.map(|part| &part.open.entry) {
+        let names = if entry.is_optional() { &mut backups.optional } else { &mut backups.required };
+        names.push(entry.data.as_str().into());
+    }
+    (!backups.required.is_empty() || !backups.optional.is_empty()).then_some(backups)
 }
 
 impl Backups {
-    /// Makes ordinary backups. Only the required ones have to succeed, and not those that go with them.
+    /// Makes ordinary backups. The optional ones have a job of their own, because one volume can fail a job.
     pub(super) async fn create(self, job: &Job, created: Timestamp) -> Result<()> {
-        job.send_note(format!("making a backup of {}", self.names.join(", ")));
-        let (core, sessions, names) = (job.core.clone(), job.sessions.clone(), self.names);
-        // A backup may have stopped tasks, so it runs to its end, even if the point is given up.
-        let result =
-            tokio::spawn(async move { back_up_before_update(&core, &sessions, &names).await }).await?;
-        let state = job.core.published.state();
-        if self.required.iter().all(|name| find_backup(&state, name, created).is_some()) {
-            return Ok(());
+        let required = back_up(job, self.required, created).await;
+        required.context("it needs a backup, because its node has little room for copies")?;
+        if let Err(error) = back_up(job, self.optional, created).await {
+            job.send_note(format!("going on without that backup: {error:#}"));
         }
-        let reason = result.err().unwrap_or_else(|| anyhow!("the cluster has not recorded it"));
-        Err(reason).context("it needs a backup, because its node has little room for copies")
+        Ok(())
+    }
+}
+
+/// Backs up those of the volumes that have no backup `since` a time. Only these have to succeed, and not
+/// those that go with them.
+async fn back_up(job: &Job, mut names: Vec<Arc<str>>, since: Timestamp) -> Result<()> {
+    let lacks_backup = |name: &Arc<str>| find_backup(&job.core.published.state(), name, since).is_none();
+    names.retain(lacks_backup);
+    if names.is_empty() {
+        return Ok(());
+    }
+    job.send_note(format!("making a backup of {}", names.join(", ")));
+    let (core, sessions, wanted) = (job.core.clone(), job.sessions.clone(), names.clone());
+    // A backup may have stopped tasks, so it runs to its end, even if the point is given up.
+    let result = tokio::spawn(async move { back_up_before_update(&core, &sessions, &wanted).await }).await?;
+    if names.iter().any(lacks_backup) {
+        return Err(result.err().unwrap_or_else(|| anyhow!("the cluster has not recorded it")));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use wharf_model::{MAX_OPTIONAL_BYTES, ids::NodeId};
+
+    #[test]
+    fn only_own_data_on_the_same_node_sends_a_database_to_its_backup() {
+        // Each part has a node, a limit if it is optional, and its size. The room is 100.
+        let choose = |parts: [(u64, Option<u64>, u64); 2]| {
+            let entries = parts.map(|(node, size_limit, _)| PointData {
+                data: DataId::parse("shop_data"),
+                volume: None,
+                node: NodeId(node),
+                size_limit,
+                writers: Vec::new(),
+            });
+            let estimates = parts.map(|(_, _, needed_bytes)| PointEstimate {
+                needed_bytes,
+                room: Some(100),
+                ..PointEstimate::default()
+            });
+            [0, 1].map(|own| {
+                prefers_backup(&estimates[own], count_node_bytes(&entries[own], &entries, &estimates))
+            })
+        };
+        assert_eq!(choose([(1, None, 30), (1, None, 20)]), [false, false]);
+        assert_eq!(choose([(1, None, 30), (1, None, 30)]), [true, true]);
+        assert_eq!(choose([(1, None, 30), (2, None, 30)]), [false, false]);
+        assert_eq!(choose([(1, None, 30), (1, Some(MAX_OPTIONAL_BYTES), 30)]), [false, true]);
+        assert_eq!(choose([(1, None, 0), (1, None, 60)]), [false, true]);
     }
 }
