@@ -146,6 +146,12 @@ pub(crate) fn check_free_space(directory: &Path, bytes: u64) -> io::Result<()> {
     )))
 }
 
+/// After restic has failed to download `bytes` to `directory`: fails if the disk has filled. restic's last
+/// errors are about the files that it could not create, and name no cause.
+pub(crate) fn check_download(directory: &Path, bytes: u64) -> io::Result<()> {
+    check_not_filled(directory, bytes.saturating_sub(measure_directory(directory)))
+}
+
 /// After a failure: fails if the disk of `directory` has no room for the `bytes` that were still to be
 /// written.
 pub(crate) fn check_not_filled(directory: &Path, bytes: u64) -> io::Result<()> {

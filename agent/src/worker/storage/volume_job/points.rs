@@ -27,6 +27,7 @@ use wharf_proto::v1::{
 use super::Job;
 use super::files::{JobFiles, NodePath};
 use crate::volumes::points::{Keeping, Lack, classify_failure, complete_points, expiry};
+use crate::volumes::room::check_download;
 use crate::worker::Worker;
 use crate::worker::storage::named_volumes::{INCOMING_PREFIX, IncomingVolume, is_volume_name};
 
@@ -103,7 +104,12 @@ impl Job {
             let (copy, prefix) = created.context("the files that have changed must come from the backup")?;
             let paths = join_paths(&prefix, &lack);
             self.progress.expect_bytes(bytes);
-            let downloaded = restic.download_files(&lack.backup, &paths, copy.directory()).await;
+            let mut downloaded = restic.download_files(&lack.backup, &paths, copy.directory()).await;
+            if downloaded.is_err() {
+                let directory = copy.directory().to_owned();
+                let check = move |_: &mut JobFiles| check_download(&directory, bytes);
+                downloaded = self.use_files(check).await.and(downloaded);
+            }
             let (name, lacking) = (point.to_owned(), lack);
             let supply = move |files: &mut JobFiles| {
                 files.use_return(&name, |returning| returning.supply(&lacking, copy.directory(), &prefix))

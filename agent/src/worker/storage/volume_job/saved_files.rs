@@ -15,7 +15,7 @@ use wharf_proto::v1::{CopiedVolume, CopySaved, OpenRepository};
 
 use super::root::open_content;
 use crate::volumes::restic::Restic;
-use crate::volumes::room::make_room;
+use crate::volumes::room::{check_download, make_room};
 use crate::volumes::snapshots::Snapshots;
 use crate::worker::Worker;
 use crate::worker::storage::named_volumes::{IncomingVolume, is_volume_name};
@@ -81,7 +81,10 @@ impl Worker {
         let copy = spawn_blocking(create).await??;
         let directory = copy.directory().to_owned();
         let temporary = Temporary(Some(Box::new(copy)));
-        restic.download_excerpt(id, &path, &directory).await?;
+        if let Err(error) = restic.download_excerpt(id, &path, &directory).await {
+            spawn_blocking(move || check_download(&directory, bytes)).await??;
+            return Err(error);
+        }
         let is_project_copy = volume.is_project_copy;
         let open = move || {
             let data = directory.join("_data");

@@ -7,7 +7,7 @@ use super::Job;
 use super::files::{JobFiles, Purpose};
 use crate::volumes::mirror::extras;
 use crate::volumes::restic::Restic;
-use crate::volumes::room::{check_not_filled, measure_directory};
+use crate::volumes::room::check_download;
 
 impl Job {
     /// Opens a repository. restic computes its key for half a second, so the first files are copied
@@ -81,10 +81,7 @@ impl Job {
         let cancelled = self.cancelled.clone();
         let directory = self.use_files(move |files| files.create_directory(bytes, Purpose::Restore)).await?;
         if let Err(error) = restic.download(id, &plan, &directory).await {
-            // restic's last errors are about the files that it could not create, and name no cause.
-            let check = move |_: &mut JobFiles| {
-                check_not_filled(&directory, bytes.saturating_sub(measure_directory(&directory)))
-            };
+            let check = move |_: &mut JobFiles| check_download(&directory, bytes);
             return self.use_files(check).await.and(Err(error));
         }
         self.use_files(move |_| extras::restore(&directory, is_sparse, &cancelled)).await?;
