@@ -160,4 +160,14 @@ fn the_broken_repository_of_another_application_stops_no_update() {
     let title = cluster.path("title");
     cluster.run_line(&format!("cp --point 1 home_pages:/title {title}"));
     assert_eq!(fs::read_to_string(title).unwrap(), "first\n");
+
+    // An undo without room for its point changes nothing, so the update does not count as undone.
+    cluster.run_ok(&["exec", "home/blog", "sh", "-ec", "yes | head -c 45000000 >/pages/large"]);
+    cluster.run_err(&["rollout", "undo", "home", "--accept-loss", "--yes"]);
+    let list_outcomes = || {
+        let releases = cluster.try_releases("home").unwrap_or_default();
+        Vec::from_iter(releases.iter().skip(1).take(2).map(|release| release["outcome"].clone()))
+    };
+    wait_until("the update is good", 30, list_outcomes, |outcomes| *outcomes == ["good", "rolled back"]);
+    assert_eq!(cluster.run_line("exec home/blog cat /etc/version").trim(), "2");
 }
