@@ -15,11 +15,13 @@ use crate::network::view::{ClusterView, TaskEndpoint};
 /// certain VNI. `view` has the tasks and networks that this node knows.
 pub(super) fn list_servers(table: &Table, view: &ClusterView, node_address: Option<Ipv4Addr>) -> Servers {
     let mut servers = Servers::new();
+    let has_tunnel = node_address.is_none_or(|own| !table.direct_proxies.contains(&own));
     for (service, reach) in &table.services {
         if let Reach::Nodes(addresses) = reach {
             let versions = table.host_versions.get(service).map(Vec::as_slice).unwrap_or_default();
             let nodes = addresses.iter().enumerate().filter_map(|(position, host)| {
-                let is_tunnelled = table.tunnelled_hosts.contains(host) && node_address != Some(*host);
+                let is_tunnelled =
+                    has_tunnel && table.tunnelled_hosts.contains(host) && node_address != Some(*host);
                 let address = if is_tunnelled { choose_host_address(view, *host)? } else { *host };
                 Some(Server {
                     address,
@@ -110,5 +112,10 @@ mod tests {
         assert_eq!(list_versions(&table), [2, 1]);
         table.tunnelled_hosts.insert([10, 0, 0, 1].into());
         assert_eq!(list_versions(&table), [1], "no request goes ahead of its tunnel");
+
+        let own = Ipv4Addr::new(10, 0, 0, 3);
+        table.direct_proxies.insert(own);
+        let servers = list_servers(&table, &ClusterView::default(), Some(own));
+        assert_eq!(servers[&7].len(), 2, "a proxy that gets no tunnel keeps serving");
     }
 }

@@ -117,6 +117,7 @@ pub async fn check_losses(
         Impact::Container { name, spec, node } => {
             let effects = list_container_effects(state, name, spec, node);
             let consent = format!("give the container the label {ACCEPT_LOSS_LABEL}=true");
+            // Only standalone containers get routes, and each of them has its node.
             if has_host_route(state, name, spec)
                 && !accepts_loss(spec)
                 && let Some(path) = find_plain_path(state, node)

@@ -43,6 +43,10 @@ pub struct Table {
     /// `ingress`.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub tunnelled_hosts: BTreeSet<Ipv4Addr>,
+    /// Addresses of the nodes with a proxy for which `ingress` has no subnet. They keep reaching
+    /// `tunnelled_hosts` directly.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub direct_proxies: BTreeSet<Ipv4Addr>,
     /// Ids of the services that are scaled to zero (sleep) while they are idle. A request starts such a
     /// service, and waits for it.
     #[serde(skip_serializing_if = "Vec::is_empty")]

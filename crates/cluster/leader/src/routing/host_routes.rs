@@ -2,7 +2,7 @@
 //! network. So a proxy connects to the address of the task's node in the network `ingress`, and that node
 //! translates the destination to its own address.
 
-use super::Routing;
+use super::{Routing, plain_routes::can_join_ingress};
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::Ipv4Addr,
@@ -51,8 +51,10 @@ impl Routing {
         ports.retain(|node, _| ingress.nodes.contains_key(node));
         let read_address = |node: &Node| node.description.address.parse::<Ipv4Addr>().ok();
         self.table.tunnelled_hosts = ports.keys().filter_map(|id| read_address(state.node(*id)?)).collect();
-        let serving = state.nodes().filter(|node| !self.list_ports(state, node).is_empty());
-        let proxies = serving.filter_map(|node| read_address(node)).collect();
+        let serving = Vec::from_iter(state.nodes().filter(|node| !self.list_ports(state, node).is_empty()));
+        let outside = serving.iter().filter(|node| !can_join_ingress(state, node.id));
+        self.table.direct_proxies = outside.filter_map(|node| read_address(node)).collect();
+        let proxies = serving.into_iter().filter_map(|node| read_address(node)).collect();
         self.host_routes = HostRoutes { ports, proxies };
     }
 }

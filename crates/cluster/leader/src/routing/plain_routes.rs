@@ -27,8 +27,8 @@ enum Obstacle {
     NoNetwork,
     /// The agent of this node, or the cluster, is below feature level 10.
     EarlierAgent(String),
-    /// The task's node gets no subnet of the network `ingress`.
-    NoSubnet,
+    /// This node gets no subnet of the network `ingress`.
+    NoSubnet(String),
 }
 
 impl PlainPath {
@@ -38,7 +38,7 @@ impl PlainPath {
         match self.obstacle {
             Obstacle::NoNetwork => "place the service on another node",
             Obstacle::EarlierAgent(_) => "finish the upgrade",
-            Obstacle::NoSubnet => "remove networks that nothing uses",
+            Obstacle::NoSubnet(_) => "remove networks that nothing uses",
         }
     }
 }
@@ -50,7 +50,7 @@ impl fmt::Display for PlainPath {
         match obstacle {
             Obstacle::NoNetwork => write!(f, "{target} is rootless or has no network for containers"),
             Obstacle::EarlierAgent(node) => write!(f, "{node} works at an earlier feature level"),
-            Obstacle::NoSubnet => write!(f, "no subnet of the network ingress is free for {target}"),
+            Obstacle::NoSubnet(node) => write!(f, "no subnet of the network ingress is free for {node}"),
         }
     }
 }
@@ -84,27 +84,25 @@ pub fn find_plain_path(state: &State, nodes: impl IntoIterator<Item = NodeId>) -
         });
         let (proxy, obstacle) = match find_obstacle(state, target) {
             Some(obstacle) => (proxies.next()?, obstacle),
-            None => {
-                let proxy = proxies.find(|proxy| !proxy.description.takes_host_routes)?;
-                (proxy, Obstacle::EarlierAgent(proxy.name.clone()))
-            }
+            None => proxies.find_map(|proxy| Some((proxy, find_obstacle(state, proxy)?)))?,
         };
         Some(PlainPath { proxy: proxy.name.clone(), target: target.name.clone(), obstacle })
     })
 }
 
-fn find_obstacle(state: &State, target: &Node) -> Option<Obstacle> {
-    if target.description.is_rootless() || target.description.host_network_only {
+/// Returns why a node cannot be an end of such a tunnel.
+fn find_obstacle(state: &State, node: &Node) -> Option<Obstacle> {
+    if node.description.is_rootless() || node.description.host_network_only {
         Some(Obstacle::NoNetwork)
-    } else if target.description.takes_host_routes {
-        (!can_join_ingress(state, target.id)).then_some(Obstacle::NoSubnet)
+    } else if node.description.takes_host_routes {
+        (!can_join_ingress(state, node.id)).then(|| Obstacle::NoSubnet(node.name.clone()))
     } else {
-        Some(Obstacle::EarlierAgent(target.name.clone()))
+        Some(Obstacle::EarlierAgent(node.name.clone()))
     }
 }
 
 /// Returns whether a node is in the network `ingress`, or will be as soon as a route needs that.
-fn can_join_ingress(state: &State, node: NodeId) -> bool {
+pub(super) fn can_join_ingress(state: &State, node: NodeId) -> bool {
     let is_member = |state: &State| {
         state.network(INGRESS_NETWORK).is_some_and(|network| network.nodes.contains_key(&node))
     };

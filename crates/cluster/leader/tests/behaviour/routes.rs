@@ -464,3 +464,40 @@ fn a_route_to_the_network_of_a_node_is_plain_only_without_a_tunnel() {
     assert_eq!(explain(1, make_rootless), Some("place the service on another node"));
     assert_eq!(explain(0, make_rootless), None, "such a node has no proxy");
 }
+
+#[test]
+fn a_proxy_without_a_subnet_keeps_its_route_to_the_network_of_a_node() {
+    use wharf_leader::routing::{find_plain_path, list_task_nodes};
+    use wharf_model::{INGRESS_NETWORK, NetworkMode, NodeDescription};
+    let mut world = World::at_newest_level(1);
+    let spec = NetworkSpec { subnet: Some("10.9.0.0/24".parse().unwrap()), ..NetworkSpec::default() };
+    world.request(Command::CreateNetwork { name: INGRESS_NETWORK.to_owned(), spec }).unwrap();
+    let joins = |world: &mut World, index: usize| {
+        let node = world.node(index);
+        let known = (*world.state.node(node).unwrap().description).clone();
+        let address = format!("10.0.0.{}", index + 1);
+        let description = NodeDescription { address, takes_host_routes: true, ..known };
+        world.request(Command::DescribeNode { node, description }).unwrap();
+        world
+            .request(Command::ExtendNetwork { name: INGRESS_NETWORK.to_owned(), nodes: vec![node] })
+            .unwrap();
+        world.state.network(INGRESS_NETWORK).unwrap().nodes.contains_key(&node)
+    };
+    assert!(joins(&mut world, 0));
+    let stack = change_services(create_stack("shop", "wharf.route=shop.test:80"), |spec| {
+        spec.template.container.network_mode = NetworkMode::Host;
+        spec.template.container.networks.clear();
+    });
+    world.request(stack).unwrap();
+    world.run_until_idle();
+    let left_out = (1..100).find(|index| {
+        assert!(Routing::derive(&world.state).table.direct_proxies.is_empty());
+        world.add_node(1_000_000_000, 1 << 30);
+        !joins(&mut world, *index)
+    });
+    let address = format!("10.0.0.{}", left_out.unwrap() + 1).parse().unwrap();
+    let table = Routing::derive(&world.state).table;
+    assert_eq!((table.direct_proxies, table.tunnelled_hosts.len()), (BTreeSet::from([address]), 1));
+    let path = find_plain_path(&world.state, list_task_nodes(&world.state, world.service("shop/web")));
+    assert_eq!(path.map(|path| path.describe_remedy()), Some("remove networks that nothing uses"));
+}
