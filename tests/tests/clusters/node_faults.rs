@@ -1,6 +1,7 @@
 //! Faults of a single node: it reboots, a container fills its disk, or a worker runs out of memory.
 
 use serde_json::Value;
+use wharf_client::{Client, contexts::Contexts, request_id, v1::RestartTasksRequest};
 use wharf_tests::{Cluster, Options, import_busybox, wait_for, wait_until};
 
 use crate::problems::run_command;
@@ -114,14 +115,33 @@ secrets: {{password: {{file: {password}}}}}
     assert_eq!(read("app").as_deref(), Some("row\nrow\n"), "the controller restarts nothing that runs");
 }
 
+/// Requests the restart of a task, as a program does that asks for no plan.
+fn restart_without_plan(cluster: &Cluster, task: &str) -> Result<(), String> {
+    let contexts = Contexts::in_directory(cluster.path("client").into());
+    let context = contexts.load(&contexts.select(None).expect("a name")).expect("a context");
+    let client = Client::new(context.addresses.clone(), context.credentials().expect("credentials"));
+    let request = RestartTasksRequest { request_id: request_id(), tasks: vec![task.to_owned()] };
+    let restarting = cluster.client_host().spawn(async move {
+        let written =
+            client.write(request, |mut api, request| async move { api.restart_tasks(request).await });
+        written.await.map(drop).map_err(|error| format!("{error:?}"))
+    });
+    restarting.join().expect("the request ends")
+}
+
 #[test]
 fn a_container_that_fills_the_disk_is_named_and_can_be_restarted() {
     let cluster = Cluster::start_with(Options { agent_disk_size: Some(96 << 20), ..one_node() });
     cluster.allow_error("this node takes no new tasks");
     cluster.allow_error("No space left on device");
     let image = import_busybox(&cluster, "1");
+    cluster.run_ok(&["secret", "create", "key", &cluster.write_file("key", "first")]);
     cluster.apply(&format!(
-        "name: shop\nservices:\n  leaky: {{image: {image}, init: true, restart: always, command: [sleep, 1d]}}\n"
+        "name: shop
+services:
+  leaky: {{image: {image}, init: true, restart: always, command: [sleep, 1d], secrets: [key]}}
+secrets: {{key: {{external: true}}}}
+"
     ));
     let fill = "mkdir -p /var/spool && cat /dev/zero >/var/spool/junk; test -s /var/spool/junk";
     cluster.run_ok(&["exec", "shop/leaky", "--", "sh", "-c", fill]);
@@ -130,6 +150,11 @@ fn a_container_that_fills_the_disk_is_named_and_can_be_restarted() {
     assert!(culprit.contains("shop/leaky.1") && culprit.ends_with("/var/spool"), "{problem}");
     let (_, refusal) = cluster.run_err(&["restart", "shop/leaky"]);
     assert!(refusal.contains("wharf restart shop/leaky --accept-loss"), "{refusal}");
+    // With a replaced secret, the restart of the only task is that of its service.
+    cluster.run_ok(&["secret", "create", "key", &cluster.write_file("key", "second"), "--replace"]);
+    cluster.expect_refusal("restart shop/leaky.1", "--accept-loss");
+    let refusal = restart_without_plan(&cluster, "shop/leaky.1").expect_err("the restart is refused");
+    assert!(refusal.contains("has a full disk"), "{refusal}");
     assert!(follow(&cluster, &look).contains("junk"));
     let (_, restart) = wait_for_remedy(&cluster, "node-troubled:a1", "wharf restart shop/leaky");
     follow(&cluster, &restart);
