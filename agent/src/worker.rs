@@ -271,7 +271,7 @@ pub struct Worker {
     unfenced_stacks: Mutex<Vec<(String, std::time::Instant)>>,
     /// Held while the own files of a task are saved for Docker.
     saving_files: tokio::sync::Mutex<()>,
-    /// Containers that are starting the server of a database, and whose status does not show that yet.
+    /// Tasks that are starting the server of a database, and whose status does not show that yet.
     starting_databases: Mutex<BTreeSet<TaskId>>,
 
     // Limits of concurrent work.

@@ -276,7 +276,11 @@ impl Runner {
         }
         let is_failed = matches!(status.state, TaskState::Failed | TaskState::Rejected);
         let failure = is_failed.then(|| StartFailure::new(&status.message));
+        let shows_start_result = status.pid.is_some() || status.state.is_final();
         self.worker.components.reports.insert(self.id, status, may_wait);
+        if shows_start_result {
+            self.end_database_claim();
+        }
         self.worker.task_changed.notify_waiters();
         // The program of a container that could not be created never starts.
         if let Some(failure) = failure {

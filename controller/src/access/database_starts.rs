@@ -1,5 +1,6 @@
 //! Lets the servers of databases start one after the other. The check for a second server reads the state, so
 //! two starts at once would both pass it. So a start keeps its *turn* until the state shows its result.
+//! Each node checks its own starts again, but does not see a server on another node with shared data.
 
 use std::{sync::Arc, time::Duration};
 
@@ -64,7 +65,7 @@ impl Turn {
                 self.core.published.state().task(before.id).is_some_and(|task| task.status == before.status)
             };
             let reported = async { while is_unchanged() && changes.next().await.is_some() {} };
-            // The start was given up, or the node is cut off. It still refuses a second container of its own.
+            // The start was given up, or the node is cut off. It still refuses a second server of its own.
             let _ = tokio::time::timeout(REPORT_TIMEOUT, reported).await;
             drop(self);
         });

@@ -227,7 +227,6 @@ fn the_start_of_an_existing_container_does_no_harm() {
         docker.run_ok(&["start", &second]);
     }
 
-    // The node's own check does not know the tasks of `wharf run`.
     let docker = shop.cluster.docker();
     docker.run_ok(&["create", "--name", "racer", "-v", "race:/data", &later]);
     let volumes = shop.cluster.run_line("get volumes -o name");
@@ -239,6 +238,36 @@ fn the_start_of_an_existing_container_does_no_harm() {
     let started_runs = runs.map(|mut run| run.wait().unwrap().success());
     let servers = started_runs.into_iter().chain([has_started]).filter(|is_started| *is_started).count();
     assert_eq!(servers, 1, "{started_runs:?}, {has_started}");
+}
+
+#[test]
+fn a_node_starts_no_task_beside_a_container_with_the_same_database() {
+    let shop = Shop::prepare();
+    let cluster = &shop.cluster;
+    cluster.run_ok(&["registry", "set", &cluster.registry_address(), "--cache"]);
+    let image = shop.name_image("postgres:17.4");
+    let docker = cluster.docker();
+    docker.run_ok(&["run", "-d", "--name", "first", "-v", "rows:/data", &image]);
+    let volumes = cluster.run_line("get volumes -o name");
+    let volume = volumes.lines().find(|name| name.contains("rows")).unwrap();
+    let stack = format!(
+        "name: shop
+x-base: &base {{image: '{image}', restart: always, stop_signal: SIGKILL}}
+services:
+  db: {{<<: *base, volumes: ['rows:/data']}}
+  other: {{<<: *base, volumes: ['own:/data', 'rows:/dumps']}}
+volumes: {{own: {{}}, rows: {{external: true, name: '{volume}'}}}}
+"
+    );
+    // The consent stands in for a controller that does not know yet that the container runs.
+    let file = cluster.write_file("shop.yaml", &stack);
+    cluster.run_ok(&["apply", "-f", &file, "--yes", "--detach", "--accept-loss"]);
+    let read = || join_words(&shop.run("describe service shop/db"));
+    wait_until("the node refuses the task", 120, read, |text| text.contains("another container runs"));
+    assert!(cluster.running_tasks("shop/db").is_empty());
+    cluster.wait_for_running("shop/other", 1, 120);
+    docker.run_ok(&["stop", "-t", "0", "first"]);
+    cluster.wait_for_running("shop/db", 1, 120);
 }
 
 #[test]

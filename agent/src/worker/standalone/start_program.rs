@@ -82,7 +82,7 @@ impl Runner {
             None => task.clone(),
         };
         let spec = task.container.as_ref().map_err(StartFailure::new)?;
-        self.claim_database(spec)?;
+        self.claim_database(&task)?;
         // The containers whose namespaces this one joins must already run. Unlike a service's task, it does
         // not wait for them.
         for service in spec.shared_namespaces.services() {

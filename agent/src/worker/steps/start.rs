@@ -79,6 +79,9 @@ impl Runner {
         {
             return self.report_failure(PreparationFailure::temporary(error)).await;
         }
+        if let Err(error) = self.claim_database(task) {
+            return self.report_failure(PreparationFailure::temporary(error)).await;
+        }
         // A task that may start only once stores its start first.
         if !self.record_single_start(task).await {
             return;
