@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use thiserror::Error;
 use tokio::sync::Semaphore;
+use wharf_files::{Interrupted, run_blocking};
 
 use crate::distribution::neighbours::SharingPulls;
 use crate::distribution::pull::ActivePulls;
@@ -93,6 +94,12 @@ pub enum ImagesError {
     /// A worker thread exited early.
     #[error("the operation was interrupted")]
     Stopped,
+}
+
+impl From<Interrupted> for ImagesError {
+    fn from(_: Interrupted) -> Self {
+        ImagesError::Stopped
+    }
 }
 
 /// Number and size of deleted objects.
@@ -247,7 +254,7 @@ impl Images {
     /// Removes an image's name. Its content remains until [`Images::gc`]. Returns whether the name existed.
     pub async fn remove(&self, name: &ImageName) -> Result<bool, ImagesError> {
         let name = name.clone();
-        self.run_blocking(move |inner| Ok(inner.records.remove(&name)?)).await
+        self.with_stores(move |inner| Ok(inner.records.remove(&name)?)).await
     }
 
     /// Mounts a new root filesystem of `image` under `key`, or returns the existing one.
@@ -265,7 +272,7 @@ impl Images {
         let key = key.clone();
         let name = image.name.clone();
         let chain_ids = image.chain_ids.clone();
-        self.run_blocking(move |inner| {
+        self.with_stores(move |inner| {
             inner.records.mark_used(&name);
             let snapshots = inner.require_snapshots()?;
             // The pins keep garbage collection from deleting the layers until the snapshot refers to them.
@@ -283,7 +290,7 @@ impl Images {
         user_namespace: Option<UserNamespace>,
     ) -> Result<Option<Snapshot>, ImagesError> {
         let key = key.clone();
-        self.run_blocking(move |inner| {
+        self.with_stores(move |inner| {
             let snapshots = inner.require_snapshots()?;
             let Some(snapshot) = snapshots.find(&key)? else { return Ok(None) };
             Ok(Some(snapshots.prepare_in_user_namespace(&key, &snapshot.layers, user_namespace.as_ref())?))
@@ -294,7 +301,7 @@ impl Images {
     /// Unmounts a root filesystem and deletes all data written to it. Returns whether it existed.
     pub async fn remove_snapshot(&self, key: &SnapshotKey) -> Result<bool, ImagesError> {
         let key = key.clone();
-        self.run_blocking(move |inner| match &inner.snapshots {
+        self.with_stores(move |inner| match &inner.snapshots {
             Some(snapshots) => Ok(snapshots.remove(&key)?),
             None => Ok(false),
         })
@@ -305,7 +312,7 @@ impl Images {
     /// container may run on either.
     pub async fn rename_snapshot(&self, from: &SnapshotKey, to: &SnapshotKey) -> Result<(), ImagesError> {
         let (from, to) = (from.clone(), to.clone());
-        self.run_blocking(move |inner| {
+        self.with_stores(move |inner| {
             let snapshots = inner.require_snapshots()?;
             let Some(snapshot) = snapshots.find(&from)? else { return Ok(()) };
             // A garbage collection that lists the snapshots meanwhile could miss both keys.
@@ -325,7 +332,7 @@ impl Images {
     ) -> Result<(), ImagesError> {
         let key = key.clone();
         let chain_ids = image.chain_ids.clone();
-        self.run_blocking(move |inner| {
+        self.with_stores(move |inner| {
             Ok(inner.require_snapshots()?.remove_if_outdated(&key, &chain_ids, user_namespace.as_ref())?)
         })
         .await
@@ -334,7 +341,7 @@ impl Images {
     /// Lists all root filesystems, mounted or not, including the root filesystems of a previous agent
     /// process.
     pub async fn snapshots(&self) -> Result<Vec<Snapshot>, ImagesError> {
-        self.run_blocking(|inner| match &inner.snapshots {
+        self.with_stores(|inner| match &inner.snapshots {
             Some(snapshots) => Ok(snapshots.list()?),
             None => Ok(Vec::new()),
         })
@@ -344,7 +351,7 @@ impl Images {
     /// Deletes blobs and layers that no record, snapshot, running operation or manifest in `manifests_in_use`
     /// needs.
     pub async fn gc(&self, manifests_in_use: Vec<Digest>) -> Result<GarbageStats, ImagesError> {
-        self.run_blocking(move |inner| inner.collect_garbage(&manifests_in_use)).await
+        self.with_stores(move |inner| inner.collect_garbage(&manifests_in_use)).await
     }
 
     /// Creates a temporary directory on the disk of the images. Blocks.
@@ -371,13 +378,13 @@ impl Images {
         }));
     }
 
-    /// Runs blocking work on a separate thread.
-    pub(crate) async fn run_blocking<T: Send + 'static>(
+    /// Runs blocking work on the stores.
+    pub(crate) async fn with_stores<T: Send + 'static>(
         &self,
         work: impl FnOnce(&SharedStores) -> Result<T, ImagesError> + Send + 'static,
     ) -> Result<T, ImagesError> {
         let inner = self.inner.clone();
-        tokio::task::spawn_blocking(move || work(&inner)).await.unwrap_or(Err(ImagesError::Stopped))
+        run_blocking(move || work(&inner)).await
     }
 }
 

@@ -95,7 +95,7 @@ impl Images {
             let diff_id = record.chain_ids[0];
             self.unpack(layer, diff_id, &record.chain_ids, pinned.clone(), &Listeners::default()).await?;
         }
-        let stored = self.run_blocking(move |inner| Ok(inner.records.insert(record)?)).await?;
+        let stored = self.with_stores(move |inner| Ok(inner.records.insert(record)?)).await?;
         drop(pinned);
         self.sync_in_background();
         Ok(stored)

@@ -54,7 +54,7 @@ impl Images {
                     .await
                     .map_err(LayerError::from)?;
             }
-            let record = self.run_blocking(move |inner| Ok(inner.records.insert(record)?)).await?;
+            let record = self.with_stores(move |inner| Ok(inner.records.insert(record)?)).await?;
             stored.push((record, names));
         }
         // The records protect the content from now on.

@@ -43,6 +43,7 @@ mod update;
 
 use std::collections::BTreeMap;
 use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -52,6 +53,7 @@ use async_trait::async_trait;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use wharf_files::if_exists;
+use wharf_files::{Interrupted, run_blocking};
 
 use crate::api::{
     AttachOptions, CommandRequest, ContainerRuntime, CreateError, CreateRequest, ExecOutput, ExecSpec, Exit,
@@ -171,13 +173,18 @@ impl Shims {
         &self.inner.config.run_dir
     }
 
-    /// Runs blocking work on files and processes.
-    async fn run_blocking<T: Send + 'static>(
+    /// Runs blocking work on files and processes, and continues its panic. It never returns while the program
+    /// is stopping, because an error would count as a failure of the container.
+    async fn with_manager<T: Send + 'static>(
         &self,
         work: impl FnOnce(&ContainerManager) -> T + Send + 'static,
     ) -> T {
         let inner = Arc::clone(&self.inner);
-        crate::joining::take_result(tokio::task::spawn_blocking(move || work(&inner)).await).await
+        let caught = move || Ok::<_, Interrupted>(catch_unwind(AssertUnwindSafe(|| work(&inner))));
+        match run_blocking(caught).await {
+            Ok(result) => result.unwrap_or_else(|panic| resume_unwind(panic)),
+            Err(Interrupted) => std::future::pending().await,
+        }
     }
 
     /// Returns the container's exit status if it is recorded.
@@ -209,7 +216,7 @@ impl Shims {
             return Ok(Status::Exited(exit));
         }
         let owned = id.to_owned();
-        self.run_blocking(move |inner| inner.record_lost_exit(&owned)).await
+        self.with_manager(move |inner| inner.record_lost_exit(&owned)).await
     }
 
     /// Resumes the processes if they are paused, so that they can handle a signal.
@@ -220,7 +227,7 @@ impl Shims {
         }
         let path = config.cgroup_path.clone();
         let thaw = move |inner: &ContainerManager| inner.set_frozen(&config.id, &config.cgroup_path, false);
-        self.run_blocking(thaw).await.map_err(|e| io_error("cannot resume the processes of", &path, e))
+        self.with_manager(thaw).await.map_err(|e| io_error("cannot resume the processes of", &path, e))
     }
 
     fn check_not_paused(&self, id: &str) -> Result<(), RuntimeError> {
@@ -266,7 +273,7 @@ impl Shims {
         };
         let path = config.cgroup_path.clone();
         let kill = move |inner: &ContainerManager| processes::kill_all(&inner.config.host, &config);
-        self.run_blocking(kill).await.map_err(|e| io_error("cannot kill the processes of", &path, e))
+        self.with_manager(kill).await.map_err(|e| io_error("cannot kill the processes of", &path, e))
     }
 }
 
@@ -288,14 +295,14 @@ impl ContainerRuntime for Shims {
 
     async fn create(&self, request: CreateRequest) -> Result<Started, CreateError> {
         let permit = self.inner.create_permits.acquire().await;
-        let result = self.run_blocking(move |inner| inner.create(&request, /* restore */ None)).await;
+        let result = self.with_manager(move |inner| inner.create(&request, /* restore */ None)).await;
         drop(permit);
         result
     }
 
     async fn create_command(&self, request: CommandRequest) -> Result<Started, CreateError> {
         self.check_not_paused(&request.container).map_err(|error| CreateError::Runtime(error.to_string()))?;
-        self.run_blocking(move |inner| inner.create_command(&request)).await
+        self.with_manager(move |inner| inner.create_command(&request)).await
     }
 
     async fn signal(&self, id: &str, signal: i32) -> Result<(), RuntimeError> {
@@ -330,7 +337,7 @@ impl ContainerRuntime for Shims {
         }
         self.wait_for_shim(id).await?;
         let owned = id.to_owned();
-        self.run_blocking(move |inner| inner.remove(&owned)).await
+        self.with_manager(move |inner| inner.remove(&owned)).await
     }
 
     async fn remove_logs(&self, id: &str) -> Result<(), RuntimeError> {
@@ -450,13 +457,13 @@ impl ContainerRuntime for Shims {
         }
         let config = self.inner.shim_config(id)?;
         let list = move |inner: &ContainerManager| processes::list(&inner.config.host, &config);
-        let pids = self.run_blocking(list).await;
+        let pids = self.with_manager(list).await;
         Ok(pids.into_iter().filter_map(process_info::read).collect())
     }
 
     async fn has_process(&self, id: &str, pid: i32) -> bool {
         let Ok(config) = self.inner.shim_config(id) else { return false };
-        self.run_blocking(move |inner: &ContainerManager| {
+        self.with_manager(move |inner: &ContainerManager| {
             processes::list(&inner.config.host, &config).contains(&pid)
         })
         .await
@@ -475,7 +482,7 @@ impl ContainerRuntime for Shims {
             stats.node_cpus = inner.config.host.cpus;
             stats
         };
-        Ok(self.run_blocking(read).await)
+        Ok(self.with_manager(read).await)
     }
 
     async fn wait_for_oom_kills(&self, id: &str, known: u32) -> u32 {
@@ -500,7 +507,7 @@ impl ContainerRuntime for Shims {
         let id = id.to_owned();
         let set = move |inner: &ContainerManager| inner.set_frozen(&id, &container.cgroup, paused);
         let action = if paused { "cannot pause the processes of" } else { "cannot resume the processes of" };
-        self.run_blocking(set).await.map_err(|e| io_error(action, &path, e))
+        self.with_manager(set).await.map_err(|e| io_error(action, &path, e))
     }
 
     async fn update(&self, id: &str, resources: &Resources) -> Result<(), RuntimeError> {
@@ -512,7 +519,7 @@ impl ContainerRuntime for Shims {
         let update = move |inner: &ContainerManager| {
             update::update_limits(&inner.config.host, &config.cgroup_path, &resources)
         };
-        self.run_blocking(update).await
+        self.with_manager(update).await
     }
 
     fn checkpoints(&self) -> Option<&dyn Checkpoints> {

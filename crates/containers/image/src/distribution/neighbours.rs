@@ -181,7 +181,7 @@ impl Images {
         if image.is_offered {
             return Ok(image);
         }
-        self.run_blocking(move |inner| Ok(inner.records.mark_offered(image)?)).await
+        self.with_stores(move |inner| Ok(inner.records.mark_offered(image)?)).await
     }
 
     /// Returns a receiver that is notified whenever an image is stored or removed.
@@ -230,7 +230,7 @@ impl Images {
         if !self.is_offered(name, target, digest) {
             return Ok(false);
         }
-        self.run_blocking(move |inner| Ok(inner.content.remove_if_corrupt(&digest)?)).await
+        self.with_stores(move |inner| Ok(inner.content.remove_if_corrupt(&digest)?)).await
     }
 
     /// Returns whether the blob `digest` belongs to an offered image with this repository and target.

@@ -376,7 +376,7 @@ impl Pull {
             drop(pinned);
             Ok(inserted?)
         };
-        let stored = self.images.run_blocking(store_record).await?;
+        let stored = self.images.with_stores(store_record).await?;
         if let Some(sharing) = &self.sharing {
             sharing.neighbours.report_image(&stored);
         }
@@ -395,16 +395,14 @@ impl Pull {
         let digest = manifest.config.digest;
         let stored = self
             .images
-            .run_blocking(move |inner| Ok(inner.content.read(&digest, MAX_DOCUMENT_SIZE).ok()))
+            .with_stores(move |inner| Ok(inner.content.read(&digest, MAX_DOCUMENT_SIZE).ok()))
             .await?;
         let bytes = match stored {
             Some(bytes) => bytes.into(),
             None => {
                 let bytes = self.download_config(target, manifest_digest, &manifest.config).await?;
                 let content = bytes.clone();
-                self.images
-                    .run_blocking(move |inner| Ok(inner.content.insert_as(&digest, &content)?))
-                    .await?;
+                self.images.with_stores(move |inner| Ok(inner.content.insert_as(&digest, &content)?)).await?;
                 bytes
             }
         };
@@ -440,14 +438,14 @@ impl Pull {
             return Ok(Some(found));
         }
         let record = ImageRecord { target: *target, ..found.with_name(self.name.clone()) };
-        Ok(self.images.run_blocking(move |inner| Ok(Some(inner.records.insert(record)?))).await?)
+        Ok(self.images.with_stores(move |inner| Ok(Some(inner.records.insert(record)?))).await?)
     }
 
     /// Writes a manifest or an index to the content store.
     async fn store_manifest(&self, fetched: &FetchedManifest) -> Result<(), PullError> {
         let digest = fetched.descriptor.digest;
         let bytes = fetched.bytes.clone();
-        Ok(self.images.run_blocking(move |inner| Ok(inner.content.insert_as(&digest, &bytes)?)).await?)
+        Ok(self.images.with_stores(move |inner| Ok(inner.content.insert_as(&digest, &bytes)?)).await?)
     }
 
     fn inner(&self) -> &SharedStores {

@@ -64,7 +64,7 @@ impl Images {
         let local_name = local.clone();
         // The pins keep garbage collection from deleting the image's blobs during the push.
         let (record, pinned) = self
-            .run_blocking(move |inner| {
+            .with_stores(move |inner| {
                 let record = inner
                     .records
                     .get(&local_name)
@@ -76,7 +76,7 @@ impl Images {
             .await?;
         let manifest_digest = record.manifest.digest;
         let bytes = self
-            .run_blocking(move |inner| Ok(inner.content.read(&manifest_digest, MAX_DOCUMENT_SIZE)))
+            .with_stores(move |inner| Ok(inner.content.read(&manifest_digest, MAX_DOCUMENT_SIZE)))
             .await?
             .map_err(PushError::MissingBlob)?;
         let document =
@@ -122,7 +122,7 @@ impl Images {
             listeners.layer(digest, LayerPhase::AlreadyPresent, size, size);
             return Ok(());
         }
-        let stored_size = self.run_blocking(move |inner| Ok(inner.content.size(&digest)?)).await?;
+        let stored_size = self.with_stores(move |inner| Ok(inner.content.size(&digest)?)).await?;
         if stored_size != Some(size) {
             return Err(PushError::MissingBlob(ContentError::NotFound(digest)));
         }

@@ -50,7 +50,7 @@ impl Images {
             }
         }
         let read =
-            self.run_blocking(move |inner| Ok(inner.content.read(&top_digest, MAX_DOCUMENT_SIZE))).await?;
+            self.with_stores(move |inner| Ok(inner.content.read(&top_digest, MAX_DOCUMENT_SIZE))).await?;
         let bytes = Bytes::from(read.map_err(PushError::MissingBlob)?);
         let descriptor = if top_digest == image.manifest.digest {
             image.manifest.clone()

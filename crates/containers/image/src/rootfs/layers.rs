@@ -225,13 +225,12 @@ impl Images {
         .await
     }
 
-    /// Like [`Images::run_blocking`], for work that fails with a [`LayerError`].
+    /// Like [`Images::with_stores`], for work that fails with a [`LayerError`].
     async fn run_layer_work<T: Send + 'static>(
         &self,
         work: impl FnOnce(&SharedStores) -> Result<T, LayerError> + Send + 'static,
     ) -> Result<T, LayerError> {
-        let inner = self.inner.clone();
-        tokio::task::spawn_blocking(move || work(&inner)).await.unwrap_or(Err(ImagesError::Stopped.into()))
+        self.with_stores(move |inner| Ok(work(inner))).await?
     }
 }
 

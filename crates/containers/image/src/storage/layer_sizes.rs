@@ -33,7 +33,7 @@ impl Images {
             return Ok(sizes);
         }
         let chain_ids = chain_ids.to_vec();
-        self.run_blocking(move |inner| {
+        self.with_stores(move |inner| {
             let snapshots = inner.require_snapshots()?;
             let measure = |id: &Digest| -> Result<u64, ImagesError> {
                 let cached_size = inner.layer_sizes.0.lock().get(id).copied();

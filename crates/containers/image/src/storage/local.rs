@@ -159,7 +159,7 @@ impl Images {
     pub async fn tag(&self, name: &ImageName, new_name: &ImageName) -> Result<Arc<ImageRecord>, ImagesError> {
         let name = name.clone();
         let new_name = new_name.clone();
-        self.run_blocking(move |inner| {
+        self.with_stores(move |inner| {
             let record = inner.records.get(&name).ok_or_else(|| ImagesError::NotFound(name.familiar()))?;
             Ok(inner.records.insert(record.with_name(new_name))?)
         })
@@ -174,7 +174,7 @@ impl Images {
         name: &ImageName,
     ) -> Result<Arc<ImageRecord>, ImagesError> {
         let record = image.with_name(name.clone());
-        self.run_blocking(move |inner| {
+        self.with_stores(move |inner| {
             if let Some(previous) = inner.records.get(&record.name)
                 && previous.config_digest != record.config_digest
             {
@@ -189,7 +189,7 @@ impl Images {
     /// The caller must protect its content from garbage collection.
     pub async fn keep_unnamed(&self, image: &Arc<ImageRecord>) -> Result<(), ImagesError> {
         let image = image.clone();
-        self.run_blocking(move |inner| Ok(inner.keep_unnamed(&image)?)).await
+        self.with_stores(move |inner| Ok(inner.keep_unnamed(&image)?)).await
     }
 }
 

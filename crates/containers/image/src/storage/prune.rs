@@ -48,7 +48,7 @@ pub struct StoredImage {
 impl Images {
     /// Lists all images with their usage.
     pub async fn stored_images(&self) -> Result<Vec<StoredImage>, ImagesError> {
-        self.run_blocking(|inner| {
+        self.with_stores(|inner| {
             let used_layers = inner.layers_in_use()?;
             let to_stored_image = |image: Arc<ImageRecord>| {
                 let used_at = inner.records.used_at(&image.name).unwrap_or(SystemTime::UNIX_EPOCH);
@@ -63,7 +63,7 @@ impl Images {
     /// Removes images that no root filesystem uses and that were not used for `unused_for`, and deletes their
     /// content. Without `all`, only images without a tag are removed.
     pub async fn prune(&self, all: bool, unused_for: Duration) -> Result<PruneResult, ImagesError> {
-        self.run_blocking(move |inner| {
+        self.with_stores(move |inner| {
             let mut pruned = PruneResult::default();
             for record in inner.list_unused(unused_for)? {
                 let is_selected = all || record.name.tag().is_none();
@@ -86,7 +86,7 @@ impl Images {
         &self,
         thresholds: DiskThresholds,
     ) -> Result<Option<PruneResult>, ImagesError> {
-        self.run_blocking(move |inner| {
+        self.with_stores(move |inner| {
             if inner.disk_usage()? <= f64::from(thresholds.high) {
                 return Ok(None);
             }

@@ -43,7 +43,7 @@ impl Checkpoints for Shims {
     ) -> Result<(), RuntimeError> {
         let program = self.inner.find_criu(runtime).map_err(to_runtime_error)?;
         let Some(directory) = other_node.map(Path::to_owned) else { return Ok(()) };
-        self.run_blocking(move |inner| inner.check_other_node(&program, &directory)).await
+        self.with_manager(move |inner| inner.check_other_node(&program, &directory)).await
     }
 
     async fn describe_node(&self, directory: &Path) -> Result<(), RuntimeError> {
@@ -55,25 +55,25 @@ impl Checkpoints for Shims {
             fs::write(directory.join(file), "").map_err(|e| io_error("cannot write to", &directory, e))?;
         }
         let dump = move |_: &ContainerManager| Criu::new(&program, &["cpuinfo", "dump"], &directory).run();
-        self.run_blocking(dump).await.map_err(to_runtime_error)
+        self.with_manager(dump).await.map_err(to_runtime_error)
     }
 
     async fn save(&self, id: &str, directory: &Path, connections: Connections) -> Result<(), RuntimeError> {
         let id = id.to_owned();
         let directory = directory.to_owned();
-        self.run_blocking(move |inner| inner.save(&id, &directory, connections)).await
+        self.with_manager(move |inner| inner.save(&id, &directory, connections)).await
     }
 
     async fn restore(&self, request: CreateRequest, restore: Restore) -> Result<Started, CreateError> {
         self.inner
             .find_criu(request.runtime.as_deref())
             .map_err(|error| CreateError::Invalid(format!("{error:#}")))?;
-        self.run_blocking(move |inner| inner.create(&request, Some(&restore))).await
+        self.with_manager(move |inner| inner.create(&request, Some(&restore))).await
     }
 
     async fn release(&self, id: &str) -> Result<(), RuntimeError> {
         let config = self.inner.shim_config(id)?;
-        let pids = self.run_blocking(move |inner| processes::list(&inner.config.host, &config)).await;
+        let pids = self.with_manager(move |inner| processes::list(&inner.config.host, &config)).await;
         // Children should continue first, so that their parents do not see them stopped. They usually have
         // the higher pids.
         for pid in pids.into_iter().rev() {

@@ -36,7 +36,7 @@ impl Shims {
                 }
                 tracing::warn!(id, reason, "sending a signal to the container without its shim");
                 let owned = id.to_owned();
-                self.run_blocking(move |inner| inner.signal_directly(&owned, signal)).await?;
+                self.with_manager(move |inner| inner.signal_directly(&owned, signal)).await?;
                 false
             }
             Err(error) => return Err(error),
@@ -44,7 +44,7 @@ impl Shims {
         // A paused container may not act on SIGKILL until it is thawed.
         if signal == libc::SIGKILL {
             let config = self.inner.shim_config(id)?;
-            self.run_blocking(move |inner| inner.kill_if_paused(&config)).await?;
+            self.with_manager(move |inner| inner.kill_if_paused(&config)).await?;
         }
         Ok(is_shim_responsive)
     }
@@ -86,20 +86,20 @@ impl Shims {
         if started.is_some_and(|started| exec::is_running(started.pid)) {
             return Ok(false);
         }
-        Ok(self.run_blocking(move |inner| processes::list(&inner.config.host, &config).is_empty()).await)
+        Ok(self.with_manager(move |inner| processes::list(&inner.config.host, &config).is_empty()).await)
     }
 
     /// Kills a hanging shim and all processes of its container.
     pub(super) async fn kill_hung(&self, id: &str) -> Result<Status, RuntimeError> {
         tracing::warn!(id, "a container's shim hangs; killing it");
         let owned = id.to_owned();
-        self.run_blocking(move |inner| inner.kill_with_shim(&owned)).await?;
+        self.with_manager(move |inner| inner.kill_with_shim(&owned)).await?;
         self.status_without_shim(id).await
     }
 
     /// Returns an error that describes the hanging process.
     pub(super) async fn create_hung_error(&self, dir: PathBuf) -> RuntimeError {
-        RuntimeError::Hung(self.run_blocking(move |_| describe_hung_shim(&dir)).await)
+        RuntimeError::Hung(self.with_manager(move |_| describe_hung_shim(&dir)).await)
     }
 
     /// Returns a container's entry for the list, even if its status cannot be determined. Returns `None` if

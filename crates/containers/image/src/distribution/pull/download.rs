@@ -206,7 +206,7 @@ impl Download {
     /// * The file matches its digest, so the manifest is wrong. That is an error.
     async fn is_present(&self) -> PullResult<bool> {
         let Descriptor { digest, size, .. } = self.layer;
-        let stored_size = self.images.run_blocking(move |inner| match inner.content.size(&digest)? {
+        let stored_size = self.images.with_stores(move |inner| match inner.content.size(&digest)? {
             // Verify before deleting: a malicious manifest could state a wrong size for another image's
             // layer.
             Some(stored) if stored != size && inner.content.remove_if_corrupt(&digest)? => Ok(None),

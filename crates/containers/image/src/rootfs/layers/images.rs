@@ -25,7 +25,7 @@ impl Images {
     ) -> Result<Arc<ImageRecord>, LayerError> {
         let image = self.create_platform_image(config, layers, name, pins).await?;
         let record = Arc::unwrap_or_clone(image);
-        Ok(self.run_blocking(move |inner| Ok(inner.records.insert(record)?)).await?)
+        Ok(self.with_stores(move |inner| Ok(inner.records.insert(record)?)).await?)
     }
 
     /// Creates an image for an index from local layers. Unlike [`Images::create_image`], the image is not

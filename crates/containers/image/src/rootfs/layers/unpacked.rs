@@ -57,7 +57,7 @@ impl Images {
         chain_ids: Vec<Digest>,
     ) -> Result<Snapshot, ImagesError> {
         let key = key.clone();
-        self.run_blocking(move |inner| Ok(inner.require_snapshots()?.prepare_volatile(&key, &chain_ids)?))
+        self.with_stores(move |inner| Ok(inner.require_snapshots()?.prepare_volatile(&key, &chain_ids)?))
             .await
     }
 }
