@@ -10,11 +10,11 @@ use crate::{
     state::State,
 };
 use std::collections::BTreeSet;
-use wharf_model::{DataId, Gap, RestorePoint, ReturnObstacle, ServiceSpec, level::Level};
+use wharf_model::{DataId, Gap, RestorePoint, ReturnObstacle, ServiceSpec};
 
 /// Returns whether the cluster has the rules of feature level 9.
 pub(crate) fn is_old(state: &State) -> bool {
-    state.level() < Level::COMPLETE_POINTS
+    !state.has_complete_points()
 }
 
 /// Returns whether a new stack gets no point, because nothing of that name has written data.

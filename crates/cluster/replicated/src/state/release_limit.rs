@@ -8,7 +8,6 @@ use super::State;
 use std::sync::Arc;
 use wharf_model::{
     PointStep, Release, ReleaseOrigin, ReleaseOutcome, RestorePoint, ServiceChange, ServiceName, Stack,
-    level::Level,
 };
 
 /// Number of releases that a stack lists. It keeps more while none of the later ones is good, or while a
@@ -27,7 +26,7 @@ pub(super) fn enforce(state: &State, stack: &Stack, releases: &mut Vec<Arc<Relea
         || (is_oldest_dispensable(releases)
             && !releases.first().is_some_and(|oldest| has_needed_baseline(state, stack, oldest)))
     {
-        if state.level() < Level::COMPLETE_POINTS || !is_needed_by_point(releases, 0) {
+        if !state.has_complete_points() || !is_needed_by_point(releases, 0) {
             releases.remove(0);
         } else if let Some(position) = find_mergeable(state, stack, releases) {
             let earlier = releases.remove(position);

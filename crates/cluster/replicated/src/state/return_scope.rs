@@ -27,6 +27,12 @@ impl ReturnScope<'_> {
 }
 
 impl State {
+    /// Returns whether a point has all data that its image can reach, and keeps its release.
+    #[must_use]
+    pub fn has_complete_points(&self) -> bool {
+        self.level() >= Level::COMPLETE_POINTS
+    }
+
     /// Returns the extent of the return to the point of the release `source`. It is empty without such a
     /// point.
     #[must_use]
@@ -36,7 +42,7 @@ impl State {
         };
         let members = point.list_members().map(String::as_str).collect();
         let mut scope = ReturnScope { source, members, ..ReturnScope::default() };
-        if self.level() < Level::COMPLETE_POINTS {
+        if !self.has_complete_points() {
             scope.data.extend(&point.data);
             return scope;
         }

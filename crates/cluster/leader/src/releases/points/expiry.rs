@@ -3,7 +3,6 @@
 use std::{collections::BTreeMap, sync::Arc};
 use wharf_model::{
     POINT_LIFETIME, PointStep, Release, ReleaseOrigin, ReleaseOutcome, RestorePoint, Stack, ids::Timestamp,
-    level::Level,
 };
 use wharf_replicated::state::State;
 
@@ -120,7 +119,7 @@ pub fn find_next_expiry(state: &State) -> Option<Timestamp> {
 }
 
 fn may_be_incomplete(state: &State, point: &RestorePoint) -> bool {
-    point.affected.is_none() && point.is_incomplete != Some(false) && state.level() >= Level::COMPLETE_POINTS
+    point.affected.is_none() && point.is_incomplete != Some(false) && state.has_complete_points()
 }
 
 /// Returns the work on the points that are not in progress.
