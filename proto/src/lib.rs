@@ -47,7 +47,6 @@ pub mod remedies;
 pub mod removals;
 pub mod restart_policies;
 mod states;
-mod stored_texts;
 mod stored_texts_of_changes;
 
 use tonic::{body::Body, codegen::http};

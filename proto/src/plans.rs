@@ -1,7 +1,6 @@
 //! Interprets the plan of a stack.
 
-use crate::stored_texts::is_wait_by_old_text;
-use crate::v1::{PlanStackResponse, PlannedFailure, Service};
+use crate::v1::PlanStackResponse;
 
 /// Returns whether applying the plan would change anything.
 pub fn has_changes(plan: &PlanStackResponse) -> bool {
@@ -25,23 +24,4 @@ pub fn describe_unshown_losses(plan: &PlanStackResponse) -> String {
         parts.push(format!("The plan names {} more", effects.len() - MAX_NAMED_EFFECTS));
     }
     parts.join(". ")
-}
-
-impl Service {
-    /// Returns whether the tasks of the current template have no node only because they wait for another
-    /// service. This remains true for a moment after the wait has ended.
-    #[must_use]
-    pub fn waits_only_for_dependency(&self) -> bool {
-        // A reason that was stored without the flag shows the wait only in its text.
-        self.awaits_dependency
-            || self.unplaced.get(&self.template).is_some_and(|reason| is_wait_by_old_text(reason))
-    }
-}
-
-impl PlannedFailure {
-    /// Returns whether the tasks would have no node only because they wait for another service.
-    #[must_use]
-    pub fn waits_only_for_dependency(&self) -> bool {
-        self.awaits_dependency || is_wait_by_old_text(&self.reason)
-    }
 }

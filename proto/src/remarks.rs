@@ -151,7 +151,7 @@ pub fn list_remarks(plan: &PlanStackResponse) -> Vec<Remark> {
             1 => "1 task".to_owned(),
             count => format!("{count} tasks"),
         };
-        let kind = if failure.waits_only_for_dependency() { RemarkKind::Wait } else { RemarkKind::NoNode };
+        let kind = if failure.awaits_dependency { RemarkKind::Wait } else { RemarkKind::NoNode };
         (kind, format!("{tasks} of {}", failure.service), None, failure.reason.as_str())
     });
     let notes = plan.notes.iter().map(|note| {

@@ -4,7 +4,7 @@
 //! A state that only a newer controller knows is `None`. The message keeps its text, so that clients can
 //! still show it.
 
-use crate::{stored_texts, v1};
+use crate::v1;
 use std::collections::BTreeSet;
 use wharf_model::{
     Activity, Availability, ContainerHealth, ContainerPhase, DesiredState, ExecutionState, NodeState,
@@ -54,12 +54,6 @@ impl v1::Task {
     #[must_use]
     pub fn fails_first_checks(&self) -> bool {
         self.unhealthy_start || (self.state() == Some(TaskState::Starting) && self.failed_first_check)
-    }
-
-    /// Returns whether the task has failed because its node could not pull an image.
-    #[must_use]
-    pub fn has_failed_pull(&self) -> bool {
-        self.failed_pull || stored_texts::failed_pull_by_old_text(&self.message)
     }
 
     /// Returns whether the controllers want the task to end.

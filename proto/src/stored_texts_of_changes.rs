@@ -1,4 +1,5 @@
-//! Reads the differences and notes that were stored below feature level 9, which have only their texts.
+//! Reads the differences and notes of plans that wait for approval since a feature level below 9. They have
+//! only their texts. The state stores such a plan encrypted, so no migration can read it.
 
 use wharf_replicated::diff::{Difference, DifferenceKind};
 

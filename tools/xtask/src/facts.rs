@@ -271,7 +271,7 @@ mod tests {
     fn only_the_product_for_the_present_version_is_checked() {
         assert!(is_checked("ctl/src/commands/network.rs"));
         for path in [
-            "proto/src/stored_texts.rs",
+            "proto/src/stored_texts_of_changes.rs",
             "crates/cluster/replicated/src/replay/joint_rollback.rs",
             "agent/src/spec/tests.rs",
             "tests/src/cluster.rs",

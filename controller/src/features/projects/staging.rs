@@ -273,8 +273,7 @@ fn choose_upload_node(
         return Some(task.node.clone());
     }
     // No node fits the service's tasks. Tasks that only wait for another service do not count.
-    if plan.unplaced.iter().any(|failure| failure.service == service && !failure.waits_only_for_dependency())
-    {
+    if plan.unplaced.iter().any(|failure| failure.service == service && !failure.awaits_dependency) {
         return None;
     }
     // The service has no task to place yet, like a job with a schedule, so any node will do.

@@ -46,7 +46,6 @@ use wharf_model::{
     Commit, Deployment, DeploymentMessage, DeploymentState, PullPolicy, RestartOrigin, ServiceName, Source,
     SourceStack, keywords::Keyword,
 };
-use wharf_problems::{REPEATS_FAILURE, REPEATS_TRIAL};
 use wharf_proto::{
     plans::{describe_unshown_losses, has_changes},
     remarks::NoteKind,
@@ -66,6 +65,10 @@ const MAX_DELAY: Duration = Duration::from_secs(5 * 60);
 /// Largest number of lines that describe a plan, and their largest length in characters.
 const MAX_CHANGES: usize = 30;
 const MAX_CHANGE_LENGTH: usize = 300;
+/// Message of a deployment that waits, because it would only repeat the one that is on trial.
+const REPEATS_TRIAL: &str = "the same commit is still being deployed, and gives the same stack";
+/// Beginning of the message of a deployment that was refused, because it would only repeat a failed one.
+const REPEATS_FAILURE: &str = "nothing was deployed, because the commit has failed before";
 
 /// One attempt to prepare a deployment.
 struct Attempt<'a> {
@@ -543,11 +546,11 @@ mod tests {
         assert_eq!(wharf_diagnosis::find_repeated_deployment(&stack, &next), None);
         let message = check_repetition("shop", &stack, &next, "").unwrap_err().to_string();
         let refused = Deployment { message, ..next };
-        assert_eq!(wharf_diagnosis::find_repeated_deployment(&stack, &refused), Some(&last));
-        // From feature level 9 on, the message does not decide.
+        // The message does not decide.
         for is_repetition in [false, true] {
             let typed = Deployment { details: Some(String::new()), is_repetition, ..refused.clone() };
-            assert_eq!(wharf_diagnosis::find_repeated_deployment(&stack, &typed).is_some(), is_repetition);
+            let repeated = wharf_diagnosis::find_repeated_deployment(&stack, &typed);
+            assert_eq!(repeated, is_repetition.then_some(&last));
         }
     }
 }

@@ -13,7 +13,6 @@ mod monitoring;
 mod removal;
 mod status;
 mod verdict;
-mod without_release;
 
 use crate::{
     Client, Result,
@@ -162,15 +161,27 @@ pub struct StateBeforeChange {
     ended: BTreeSet<String>,
     /// IDs of running tasks.
     running: BTreeSet<String>,
-    /// True if the change is a rollback that a user has requested. Its end then does not count as a failure.
-    is_rollback: bool,
 }
 
 impl StateBeforeChange {
-    /// Sets whether the change is a rollback that a user has requested.
-    #[must_use]
-    pub fn for_rollback(self, is_rollback: bool) -> Self {
-        StateBeforeChange { is_rollback, ..self }
+    /// Returns whether the cluster has begun to roll a service back by itself since the change. The watch of
+    /// services can show that before the watch of stacks has the verdict.
+    fn is_rolling_back(&self, service: &Service) -> bool {
+        service.rollout.as_ref().is_some_and(|rollout| {
+            rollout.automatic
+                && rollout.state() == Some(RolloutState::RollingBack)
+                && self.rollouts.get(&service.name) != Some(&rollout.since)
+        })
+    }
+
+    /// Returns the service, without its rollout if that had finished before the change.
+    fn without_old_rollout(&self, service: &Service) -> Service {
+        let mut service = service.clone();
+        let time_before_change = self.rollouts.get(&service.name).copied();
+        service.rollout = service.rollout.filter(|rollout| {
+            rollout.state() == Some(RolloutState::Updating) || Some(rollout.since) != time_before_change
+        });
+        service
     }
 }
 
@@ -405,11 +416,6 @@ impl RolloutWatcher<'_> {
         if self.list_verdicts(&stacks).find_failure().is_some() {
             return Ok(());
         }
-        let current = list_stack_services(client, &removed.stack).await?;
-        let mut watched = current.iter().filter(|service| self.services.contains_key(&service.name));
-        if watched.any(|service| self.before.find_automatic_rollback(service).is_some()) {
-            return Ok(());
-        }
         Err(self.create_error(
             format!("service {} was removed in the meantime", removed.name),
             /* is_timeout */ false,
@@ -529,9 +535,7 @@ impl RolloutWatcher<'_> {
         }
         // Services that were changed together are rolled back together. Wait for the end of the rollback, so
         // that the error can describe its result.
-        let mut rollbacks =
-            self.services.values().filter_map(|service| self.before.find_automatic_rollback(service));
-        let is_rolling_back = rollbacks.any(|state| state == RolloutState::RollingBack);
+        let is_rolling_back = self.services.values().any(|service| self.before.is_rolling_back(service));
         let has_failed_release = verdicts.find_failure().is_some();
         is_done &= verdicts.find_point_step().is_none() && !verdicts.awaits_point();
         if failures.is_empty() || is_rolling_back || has_failed_release {

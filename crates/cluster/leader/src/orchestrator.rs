@@ -68,7 +68,7 @@ pub use drain::{DrainProgress, Shortfall, follow_drain};
 pub(crate) use global::list_unfilled_nodes;
 pub(crate) use scale_down::choose_surplus_slots;
 pub use start_order::{follows_outage, list_awaited_services, plan_start_without_controllers};
-pub(crate) use unreplaced_tasks::{MAX_SLOT_FAILURES, explain_lasting_failure};
+pub(crate) use unreplaced_tasks::explain_lasting_failure;
 pub use unreplaced_tasks::{find_unreplaced_tasks, list_repeated_failures};
 pub use verdict::find_monitored_task;
 pub use wharf_replicated::state::{ReconcileQueue, Scope};

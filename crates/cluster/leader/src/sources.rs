@@ -6,11 +6,9 @@
 //! * `references`: which commit each stack should run; `previews`: what is different in the stack of a branch
 //! * `cleanup`: when the data of a former preview is deleted
 //! * `verdict`: whether an applied commit works; `availability`: whether a stack runs
-//! * `fallback_trials`: the verdict on trials that have no releases
 
 mod availability;
 mod cleanup;
-mod fallback_trials;
 mod previews;
 mod references;
 mod remote;

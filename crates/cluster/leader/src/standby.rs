@@ -32,7 +32,6 @@ mod grouping;
 mod leftovers;
 mod limits;
 mod planner;
-mod stored_texts;
 mod users;
 
 pub use abandoned::find_abandoned_writes;

@@ -86,7 +86,6 @@ mod stack;
 mod standalone_container;
 mod standby;
 mod stop;
-mod stored_texts;
 mod subnet;
 mod task;
 mod template;

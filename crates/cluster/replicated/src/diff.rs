@@ -11,7 +11,7 @@ mod settings;
 mod values;
 
 pub use difference::{Difference, DifferenceKind, Disclosure};
-pub use drift::{list_changed_settings, list_changes_by_hand};
+pub use drift::list_changes_by_hand;
 pub use listing::list_settings;
 pub use objects::{diff_networks, diff_volumes};
 pub(crate) use settings::{Setting, collect_settings, split_map_entry};

@@ -2,6 +2,8 @@
 //! replicas agree on them. Old logs are replayed with them, so a released one must not change.
 
 mod identities;
+mod stored_texts;
+mod trials;
 
 use crate::{
     access::{has_limited_routes, limit_routes},
@@ -40,6 +42,8 @@ const MIGRATIONS: &[(Level, Migration)] = &[
     (Level::PINNED_IMAGES, Migration::Fields(State::record_images_before_pins)),
     (Level::PRIVATE_PORTS, Migration::Fields(State::record_inherited_ports)),
     (Level::DATA_IDENTITIES, Migration::Fields(identities::migrate)),
+    (Level::TYPED_FACTS, Migration::Fields(stored_texts::migrate)),
+    (Level::TRIALS_WITH_RELEASES, Migration::Fields(trials::migrate)),
     (Level::ENCRYPTION_WITHIN_SITE, Migration::Events(|state, _| keep_plain_sites(state))),
     (Level::CONVERTED_STOPS, Migration::Events(|state, _| stop_labels::convert(state))),
 ];

@@ -178,9 +178,9 @@ pub struct State {
     /// Open adoptions from Docker, by node and project.
     adoptions: OrdMap<(NodeId, String), Arc<wharf_model::Adoption>>,
     /// Git repositories from which stacks are deployed.
-    sources: OrdMap<Arc<str>, Arc<wharf_model::Source>>,
+    pub(crate) sources: OrdMap<Arc<str>, Arc<wharf_model::Source>>,
     /// Repository for the backups of the replicated state.
-    cluster_repository: Option<Arc<wharf_model::ClusterRepository>>,
+    pub(crate) cluster_repository: Option<Arc<wharf_model::ClusterRepository>>,
     pub(crate) access: AccessRecords,
     audit: AuditLog,
     /// Channels that get notifications.

@@ -52,8 +52,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
-use wharf_files::if_exists;
-use wharf_files::{Interrupted, run_blocking};
+use wharf_files::{Interrupted, if_exists, run_blocking};
 
 use crate::api::{
     AttachOptions, CommandRequest, ContainerRuntime, CreateError, CreateRequest, ExecOutput, ExecSpec, Exit,

@@ -11,7 +11,7 @@ use wharf_model::{
     Commit, Deployment, DeploymentMessage, DeploymentState, NotifyTarget, RollbackCause, Service, Source,
     SourceStack, TaskState, ids::Timestamp, update_stage::Stage,
 };
-use wharf_problems::{Kind, Severity, advise, create_problem, is_repetition, offer_all_logs, offer_log};
+use wharf_problems::{Kind, Severity, advise, create_problem, offer_all_logs, offer_log};
 use wharf_proto::v1::{Problem, Remedy};
 use wharf_replicated::{access::find_service_owner, state::State};
 
@@ -49,7 +49,7 @@ pub fn find_repeated_deployment<'a>(
     stack: &'a SourceStack,
     deployment: &Deployment,
 ) -> Option<&'a Deployment> {
-    if !is_repetition(deployment) {
+    if !deployment.is_repetition {
         return None;
     }
     let mut all = stack.deployments.iter().map(|earlier| &**earlier);

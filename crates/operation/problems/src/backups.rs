@@ -18,7 +18,7 @@ use wharf_replicated::{
 };
 
 use crate::{
-    Kind, Severity, find_unshared_warning,
+    Kind, Severity,
     problem::{advise, advise_on_machine, create_problem, offer, offer_node_removal},
 };
 
@@ -94,7 +94,8 @@ pub fn find_backup_problem(volume: &Volume, is_overdue: bool, now: Timestamp) ->
         let reason = "It has no result yet. It hangs, is slower than its schedule, or waits for other work on the stack's volumes.";
         create(Kind::BackupOverdue, format!("The backup of {name} is overdue"), reason, remedies, 0)
     } else {
-        let reason = &find_unshared_warning(volume.last_backup.as_ref()?)?;
+        let reason =
+            volume.last_backup.as_ref()?.unshared_warning.as_ref().filter(|text| !text.is_empty())?;
         let remedies =
             vec![advise("Move the repository to shared storage, then:", &["volume", "backup", name])];
         create(Kind::BackupFailing, format!("Other nodes cannot restore {name}"), reason, remedies, 0)

@@ -18,7 +18,7 @@
 //! * `state_backups`: the backups of the cluster's own state; `silent_cluster`: a restored cluster
 //! * `repaired_updates`: stopped updates whose version runs by now
 //! * `trust`: a cluster without a trusted node
-//! * `stored_texts`: the facts that stored state and agents have only as text
+//! * `stored_texts`: the fact that proxies report only as text
 //! * `states`: the state of a service or a stack in one word
 //! * `causes`: finds the problem of which another problem is a consequence
 //! * `tracker`: joins the problems of all objects to one list, and remembers when each began; `past`: those
@@ -60,7 +60,9 @@ mod tests;
 mod tracker;
 mod trust;
 
-pub use backup_warnings::{find_unshared_warning, read_backup_warnings};
+pub use backup_warnings::{
+    describe_failed_registry_backup, describe_unshared_repository, read_backup_warnings,
+};
 pub use backups::{
     advise_empty_start, explain_stranded_volume, find_backup_problem, find_ended_backups_problem,
     find_overdue_default_time, find_overdue_time, find_undecided_backups, find_unsaved_data_problems,
@@ -109,9 +111,5 @@ pub use silent_cluster::describe_silent_cluster;
 pub use splits::{describe_split_network, describe_split_ports};
 pub use state_backups::find_state_backup_problem;
 pub use states::{Tone, find_tone, judge_service, judge_stack};
-pub use stored_texts::{
-    REPEATS_FAILURE, REPEATS_TRIAL, describe_failed_registry_backup, describe_unshared_repository,
-    is_repetition, lacks_earlier_version,
-};
 pub use tracker::{ProblemList, ProblemTracker, list_at_once};
 pub use trust::find_trust_problem;

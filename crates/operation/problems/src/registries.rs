@@ -142,7 +142,7 @@ pub(crate) fn find_failed_registry(tasks: &[Task]) -> Option<&str> {
     let failed =
         tasks.iter().filter(|task| matches!(task.state(), Some(TaskState::Failed | TaskState::Rejected)));
     let last = failed.max_by_key(|task| task.since)?;
-    last.has_failed_pull().then(|| image_registry(&last.image))
+    last.failed_pull.then(|| image_registry(&last.image))
 }
 
 /// Returns whether `outage` is the problem of a registry from which the task of `problem` cannot pull.

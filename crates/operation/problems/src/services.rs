@@ -42,7 +42,6 @@ use crate::{
     },
     registries::find_failed_registry,
     repaired_updates::find_repaired_update,
-    stored_texts::lacks_earlier_version,
 };
 
 /// Time for which a task may start or wait before that is a problem. It is also the shortest time for which a
@@ -213,7 +212,7 @@ fn find_problem(service: &Service, tasks: &[Task], now: Timestamp) -> Option<Pro
 fn explain_rollout(service: &Service, mut problem: Problem) -> Problem {
     let Some(rollout) = &service.rollout else { return problem };
     if matches!(rollout.state(), Some(RolloutState::Updating | RolloutState::Paused))
-        && !lacks_earlier_version(rollout)
+        && !rollout.lacks_earlier_version()
     {
         problem
             .remedies
@@ -285,8 +284,8 @@ fn find_waiting_canary(service: &Service, now: Timestamp) -> Option<Problem> {
 /// Finds a service for whose current template the scheduler finds no node.
 fn find_missing_node(service: &Service) -> Option<Problem> {
     // Tasks that wait for a dependency have no node either, but `find_long_wait` reports that.
-    // `waits_only_for_dependency` remains true for a moment after `waiting` is cleared.
-    if service.waits_only_for_dependency() || !service.waiting.is_empty() {
+    // `awaits_dependency` remains true for a moment after `waiting` is cleared.
+    if service.awaits_dependency || !service.waiting.is_empty() {
         return None;
     }
     let reason = service.unplaced.get(&service.template)?;
@@ -639,6 +638,7 @@ mod tests {
             (problem.severity(), &*problem.remedies[0].command),
             (Severity::Warning, "wharf rollout undo shop/web --to 4")
         );
-        assert!(find(&unplaced("waiting for db to be healthy"), &[]).is_none());
+        let waiting = Service { awaits_dependency: true, ..unplaced("waiting for db to be healthy") };
+        assert!(find(&waiting, &[]).is_none());
     }
 }

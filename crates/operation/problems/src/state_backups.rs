@@ -52,7 +52,7 @@ pub fn find_state_backup_problem(repository: &ClusterRepository, now: Timestamp)
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::stored_texts::describe_failed_registry_backup;
+    use crate::describe_failed_registry_backup;
     use wharf_model::{BackupHistory, BackupPolicy, BackupResult, BackupWarnings, Schedule};
 
     const HOUR: u64 = 3_600_000;
@@ -70,21 +70,6 @@ mod tests {
     }
 
     #[test]
-    fn a_good_backup_whose_registry_has_failed_is_a_problem() {
-        let mut repository = create_repository();
-        let message = format!("{}; deleted backup 1", describe_failed_registry_backup("it is full; free it"));
-        repository.history.last_good = Some(BackupResult {
-            at: Timestamp(0),
-            id: Some("2".into()),
-            message: message.into(),
-            warnings: None,
-        });
-        let problem = find_state_backup_problem(&repository, Timestamp(1)).unwrap();
-        assert!(problem.title.ends_with("lacks the images"), "{problem:?}");
-        assert!(problem.reason.contains("free it") && !problem.reason.contains("deleted"), "{problem:?}");
-    }
-
-    #[test]
     fn stored_warnings_count_and_not_the_words_of_the_message() {
         let judge = |message: &str, registry_failure: &str| {
             let warnings =
@@ -96,7 +81,9 @@ mod tests {
             find_state_backup_problem(&repository, Timestamp(1))
         };
         assert_eq!(judge(&describe_failed_registry_backup("a quotation"), ""), None);
-        assert!(judge("", "it is full").unwrap().reason.starts_with("it is full"));
+        let problem = judge("", "it is full").unwrap();
+        assert!(problem.title.ends_with("lacks the images"), "{problem:?}");
+        assert!(problem.reason.starts_with("it is full"), "{problem:?}");
     }
 
     #[test]

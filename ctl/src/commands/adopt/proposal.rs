@@ -400,7 +400,7 @@ fn check_plan(plan: &PlanStackResponse) -> Result<()> {
     if let Some(upload) = plan.uploads.first() {
         return Err(Failure::failed(format!("{} would have to be uploaded", upload.source)));
     }
-    match plan.unplaced.iter().find(|failure| !failure.waits_only_for_dependency()) {
+    match plan.unplaced.iter().find(|failure| !failure.awaits_dependency) {
         Some(failure) => {
             Err(Failure::failed(format!("no node can run {}: {}", failure.service, failure.reason)))
         }

@@ -88,7 +88,7 @@ pub(crate) async fn run(client: &Client, command: RolloutCommand, wait_timeout: 
             if detach {
                 return Ok(());
             }
-            match follow::wait_until_running(client, &scope, &before.for_rollback(true), wait_timeout).await {
+            match follow::wait_until_running(client, &scope, &before, wait_timeout).await {
                 Ok(()) => Ok(()),
                 Err(failure) => Err(undo::add_way_back(client, &scope, &name, failure).await),
             }
@@ -116,7 +116,6 @@ async fn show_status(client: &Client, name: String, now: bool, wait_timeout: Dur
         }
         found => found?,
     };
-    let mut is_rollback = false;
     if let Some(rollout) = &service.rollout {
         let message = if rollout.message.is_empty() {
             String::new()
@@ -127,12 +126,11 @@ async fn show_status(client: &Client, name: String, now: bool, wait_timeout: Dur
             "{name}: {} (version {} to {}), {} of {} tasks updated{message}",
             rollout.state, rollout.from, rollout.to, service.up_to_date, service.desired
         ))?;
-        is_rollback = is_requested_rollback(rollout);
         let has_stopped = matches!(
             rollout.state(),
             Some(RolloutState::RolledBack | RolloutState::Paused | RolloutState::RollbackPaused)
         );
-        if now && has_stopped && !is_rollback {
+        if now && has_stopped && !is_requested_rollback(rollout) {
             return Err(Failure::failed(format!("the update of {name} is {}{message}", rollout.state)));
         }
     } else {
@@ -144,7 +142,7 @@ async fn show_status(client: &Client, name: String, now: bool, wait_timeout: Dur
     if now {
         return Ok(());
     }
-    let before = recall_state(client, &service).await?.for_rollback(is_rollback);
+    let before = recall_state(client, &service).await?;
     if let Some(scope) = find_open_scope(client, &service).await? {
         let started = Instant::now();
         let Err(failure) = follow::wait_until_running(client, &scope, &before, wait_timeout).await else {

@@ -4,7 +4,6 @@ use crate::output::{advise, advise_apply, advise_wharf, time::format_age};
 use std::collections::BTreeMap;
 use wharf_client::rollout::count_reached;
 use wharf_model::{Availability, NodeState, RestartCondition, RolloutState, TaskState, keywords::Keyword};
-use wharf_problems::lacks_earlier_version;
 use wharf_proto::{
     display::find_release_of,
     point_text::name_data,
@@ -42,7 +41,7 @@ pub fn describe_next_steps(
         // already runs.
         let is_incomplete = |rollout: &Rollout| {
             matches!(rollout.state(), Some(RolloutState::Updating | RolloutState::Paused))
-                && !lacks_earlier_version(rollout)
+                && !rollout.lacks_earlier_version()
                 && !has_version_failed(service, rollout.from, releases)
                 && !needs_removed_node(service, rollout.from, nodes)
         };
@@ -191,7 +190,7 @@ fn is_retried(service: &Service, task: &Task) -> bool {
     let restart = service.spec.as_ref().and_then(|spec| spec.template.as_ref()?.restart.as_ref());
     // Other rollouts have their own advice.
     let has_no_way_back = service.rollout.as_ref().is_none_or(|rollout| {
-        rollout.state() == Some(RolloutState::Completed) || lacks_earlier_version(rollout)
+        rollout.state() == Some(RolloutState::Completed) || rollout.lacks_earlier_version()
     });
     task.state() == Some(TaskState::Failed)
         && task.template == service.template
@@ -307,7 +306,6 @@ mod tests {
         assert_eq!(describe(vec![updated.clone(), service("shop/db", 2, 2)]), expected);
         let mut first = updated.clone();
         first.rollout.as_mut().unwrap().message = format!("exit code 1; {NO_EARLIER_VERSION}");
-        assert!(!describe(vec![first.clone()]).contains("undo"));
         // A program may print the same words.
         for lacks in [false, true] {
             first.rollout.as_mut().unwrap().lacks_earlier_version = Some(lacks);

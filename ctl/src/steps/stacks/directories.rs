@@ -96,7 +96,7 @@ fn locate_offers(spec: &StackSpec, nodes: &BTreeMap<String, String>) -> StackSpe
 
 /// Returns the full names of the services for whose tasks a plan has no node.
 fn list_unplaced(plan: &PlanStackResponse) -> BTreeSet<String> {
-    let failures = plan.unplaced.iter().filter(|failure| !failure.waits_only_for_dependency());
+    let failures = plan.unplaced.iter().filter(|failure| !failure.awaits_dependency);
     failures.map(|failure| failure.service.clone()).collect()
 }
 

@@ -6,7 +6,7 @@
 //!
 //! 1. The service is being removed: pending, or done if only tasks on nodes that are down remain.
 //! 2. No node can ever run the service: failed.
-//! 3. The state of its rollout, if that decides the outcome.
+//! 3. Its canary waits for a user: done, because waiting longer is useless.
 //! 4. A slot has used up its restart attempts: failed.
 //! 5. Enough tasks have reached their desired state, and no old task remains: done.
 //! 6. The controller says that a slot keeps failing (`Service::verdict`): failed. It may retry for ever.
@@ -34,7 +34,6 @@
 //! | `unplaceable` | true if that reason lasts until a user changes the service or a node |
 //! | `waiting` | text that names what the service waits for, such as a dependency or its first node; else empty |
 
-use super::without_release::decide_by_rollout;
 use wharf_model::{ExecutionState, NodeState, RestartCondition, RolloutState, TaskState, keywords::Keyword};
 use wharf_proto::{
     display::task_state,
@@ -55,8 +54,11 @@ pub enum ServiceStatus {
 /// Returns the status of a service for which no release has a verdict, as after scaling. `is_old` returns
 /// whether a task had already ended before the change.
 pub fn service_status(service: &Service, tasks: &[&Task], is_old: impl Fn(&Task) -> bool) -> ServiceStatus {
-    if let Some(status) = find_obstacle(service, tasks).or_else(|| decide_by_rollout(service)) {
+    if let Some(status) = find_obstacle(service, tasks) {
         return status;
+    }
+    if service.rollout.as_ref().is_some_and(|rollout| rollout.awaits_promotion) {
+        return ServiceStatus::Done;
     }
     if let Some(reason) = explain_exhausted_attempts(service, tasks) {
         return ServiceStatus::Failed(reason);
@@ -201,11 +203,7 @@ pub fn count_reached(service: &Service) -> u32 {
 /// Returns the message for tasks without a node. `reason` is their entry in `unplaced`. Tasks that wait for
 /// another service also have such an entry, but nodes are then not the cause.
 fn explain_unplaced(service: &Service, reason: &str) -> String {
-    if service.waits_only_for_dependency() {
-        reason.to_owned()
-    } else {
-        format!("no suitable node: {reason}")
-    }
+    if service.awaits_dependency { reason.to_owned() } else { format!("no suitable node: {reason}") }
 }
 
 fn is_global(service: &Service) -> bool {
@@ -253,7 +251,7 @@ fn explain_no_matching_node(service: &Service) -> Option<String> {
 
 /// Returns the state of a rollout, followed by its message or the reason why tasks have no node. While the
 /// rollout is updating, it has both.
-pub(super) fn describe_rollout(service: &Service, rollout: &Rollout) -> String {
+fn describe_rollout(service: &Service, rollout: &Rollout) -> String {
     let Rollout { state, message, .. } = rollout;
     match unplaced_reason(service) {
         Some(why) if !message.is_empty() && rollout.state() == Some(RolloutState::Updating) => {

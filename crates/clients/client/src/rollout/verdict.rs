@@ -35,8 +35,7 @@ impl EarlierReleases {
     /// Returns whether a release is new, or was still open. An open one no longer counts once a user has
     /// undone it, because the command itself may have done that.
     fn is_current(&self, stack: &Stack, release: &Release) -> bool {
-        release.origin() != Some(ReleaseOrigin::Existing)
-            && !precedes_creation(stack, release)
+        !precedes_creation(stack, release)
             && self
                 .0
                 .get(&identify(stack, release))

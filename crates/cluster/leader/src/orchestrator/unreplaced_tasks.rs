@@ -13,7 +13,7 @@ use wharf_model::{Mode, Service, Slot, Task, TaskState, ids::TaskId};
 use wharf_replicated::state::State;
 
 /// Number of failures of one slot after which further attempts are expected to fail as well.
-pub(crate) const MAX_SLOT_FAILURES: usize = 3;
+const MAX_SLOT_FAILURES: usize = 3;
 
 /// Returns the reason if a slot of the current version has used up its attempts, or keeps failing.
 pub(crate) fn explain_lasting_failure(state: &State, service: &Service) -> Option<String> {

@@ -10,7 +10,7 @@
 //! Step 1 only applies in the phase `Applied`. The other phases follow a commit that has changed nothing, or
 //! a rollback, and only wait for step 2.
 
-use super::{availability::list_statuses, fallback_trials};
+use super::availability::list_statuses;
 use crate::{
     canary,
     releases::{
@@ -31,7 +31,7 @@ use wharf_replicated::{
 };
 
 /// State of the commits of a trial.
-pub(super) enum CommitVerdict {
+enum CommitVerdict {
     Works,
     Pending,
     /// This step ends the trial.
@@ -86,11 +86,12 @@ pub fn judge_trial(
         now,
     };
     if trial.phase == TrialPhase::Applied {
-        let verdict = match (trial.first_release, state.stack(name)) {
-            (None, _) => fallback_trials::judge_commits(state, source, (name, &**stack), trial, limit),
-            (Some(_), Some(applied)) => read_releases(state, applied, trial, limit),
+        // A trial without releases ends with the upgrade (`migrate::trials`).
+        trial.first_release?;
+        let verdict = match state.stack(name) {
+            Some(applied) => read_releases(state, applied, trial, limit),
             // Somebody has removed the stack.
-            (Some(_), None) => CommitVerdict::Works,
+            None => CommitVerdict::Works,
         };
         match verdict {
             CommitVerdict::Works => {}
@@ -177,15 +178,15 @@ fn find_service_progress(state: &State, service: &Service, now: Timestamp) -> Ti
 
 /// Time that services have without making progress.
 #[derive(Clone, Copy)]
-pub(super) struct TimeLimit {
+struct TimeLimit {
     start: Timestamp,
     timeout: Duration,
-    pub(super) now: Timestamp,
+    now: Timestamp,
 }
 
 /// Combines the statuses of several services. The result is `Failed` if one has failed, or if some are
 /// pending and none of these has made progress within the time limit.
-pub(super) fn summarize<'a>(
+fn summarize<'a>(
     state: &State,
     statuses: impl Iterator<Item = (&'a Service, Status)>,
     limit: TimeLimit,

@@ -24,7 +24,6 @@ use super::{
     failover::{LostStores, check_room, find_failover_obstacle, find_max_age, is_loss_allowed},
     grouping::{awaits_other_choice, regroup},
     limits::loses_quorum,
-    stored_texts::{BAD_COPY, mentions_bad_copy},
     users::{list_unfenced_starts, list_unfenced_tasks, select_stoppable},
 };
 use std::{
@@ -45,6 +44,8 @@ use wharf_replicated::{
     state::{NodeLoad, State},
 };
 
+/// Words for a bad copy in the reason of a delay.
+const BAD_COPY: &str = "the copy on the standby differs from the data";
 /// Age up to which a report describes the present.
 const FRESH_TIME: Duration = Duration::from_secs(3);
 /// Time for which a standby may be down until another node replaces it. A reboot should not cause a full
@@ -277,11 +278,12 @@ impl Planner {
         let order = &unit.record.order;
         match self.find_latest(order, Some(order.writer)) {
             Some((_, report)) => report.epoch == order.epoch && report.has_bad_copy,
-            None => unit.record.delay.as_ref().is_some_and(|delay| {
-                delay
-                    .cause
-                    .map_or_else(|| mentions_bad_copy(&delay.reason), |cause| cause == DelayCause::BadCopy)
-            }),
+            // A delay from below level 9 has no cause until level 10 is reached, so it may be a bad copy.
+            None => unit
+                .record
+                .delay
+                .as_ref()
+                .is_some_and(|delay| delay.cause.is_none_or(|cause| cause == DelayCause::BadCopy)),
         }
     }
 
@@ -516,8 +518,7 @@ impl Planner {
         let slow =
             if record.has_copy { "the present round takes long" } else { "its first copy is being made" };
         let reason = match reason {
-            // The error of an agent of level 9 says it already.
-            Some(reason) if is_bad && !mentions_bad_copy(&reason) => {
+            Some(reason) if is_bad => {
                 format!("{BAD_COPY}; {reason}")
             }
             Some(reason) => reason,

@@ -1,8 +1,12 @@
-//! What the texts of nodes and of restic do and do not decide.
+//! What the texts of nodes, of restic and of older levels do and do not decide.
 
-use crate::standbys::{lead, read_record, start};
+use crate::{
+    cluster_repository::create_command,
+    standbys::{lead, read_record, start, start_in, support_standbys},
+    world::World,
+};
 use std::time::Duration;
-use wharf_model::{DelayCause, StandbyChange, StandbyDelay, StandbyStep};
+use wharf_model::{BackupResult, DelayCause, StandbyChange, StandbyDelay, StandbyStep, level::Level};
 use wharf_replicated::{
     backup::{explain_restic_error, reports_missing_repository},
     command::Command,
@@ -26,6 +30,49 @@ fn no_text_of_a_node_makes_a_copy_bad() {
     world.lose_node(writer);
     (0..4).for_each(|_| lead(&mut world, Duration::ZERO));
     assert_eq!(read_record(&world).order.writer, standby);
+}
+
+fn start_at_level_9() -> World {
+    let mut world = World::with_nodes(3);
+    world.propose(Command::RaiseLevel { to: Level::NINTH }).unwrap();
+    world
+}
+
+#[test]
+fn a_bad_copy_that_only_a_sentence_records_takes_over_at_no_level() {
+    let bad = "the copy on the standby differs from the data, and is being replaced";
+    for (reason, level, takes_over) in [
+        (bad, Level::NINTH, false),
+        (bad, Level::NEWEST, false),
+        ("the present round takes long", Level::NEWEST, true),
+    ] {
+        let (mut world, writer, standby) = start_in(support_standbys(start_at_level_9()));
+        let order = read_record(&world).order;
+        let (recorded, reason) = (world.now, reason.to_owned());
+        let delay = StandbyDelay { recorded, copied: Some(recorded), loss: None, reason, cause: None };
+        let step = StandbyStep::RecordDelay(Some(delay));
+        let change = StandbyChange::Step { unit: order.unit, version: order.version, step };
+        world.propose(Command::Standby { change }).unwrap();
+        world.propose(Command::RaiseLevel { to: level }).unwrap();
+        world.lose_node(writer);
+        (0..4).for_each(|_| lead(&mut world, Duration::ZERO));
+        assert_eq!(read_record(&world).order.writer, if takes_over { standby } else { writer }, "{level}");
+    }
+}
+
+#[test]
+fn the_upgrade_finds_the_warnings_in_the_message_of_a_backup() {
+    let mut world = start_at_level_9();
+    world.request(create_command(&world)).unwrap();
+    let unshared = "the directory is not shared: the backup is on a1";
+    let no_images = "the backup of the registry has failed: it is full";
+    let message = format!("{unshared}; {no_images}; deleted backup 1").into();
+    let result = BackupResult { at: world.now, id: Some("2".into()), message, warnings: None };
+    world.propose(Command::RecordStateBackup { due: Some(world.now), result, node: None }).unwrap();
+    world.propose(Command::RaiseLevel { to: Level::NEWEST }).unwrap();
+    let backup = world.state.cluster_repository().unwrap().history.last_good.clone().unwrap();
+    let warnings = backup.warnings.unwrap();
+    assert_eq!((warnings.unshared.as_str(), warnings.registry_failure.as_str()), (unshared, no_images));
 }
 
 #[test]

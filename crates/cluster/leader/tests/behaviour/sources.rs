@@ -560,14 +560,16 @@ fn only_addresses_of_servers_are_accepted() {
 }
 
 #[test]
-fn the_details_of_a_refusal_stay_apart_from_its_summary_in_both_stored_forms() {
-    let expected = DeploymentMessage { summary: "the build has failed", details: "RUN make\nTOKEN=made-up" };
-    let forms =
-        [(expected.summary.to_owned(), Some(expected.details.to_owned())), (expected.to_string(), None)];
-    for (message, details) in forms {
-        let mut world = start(SourceSpec::default());
+fn the_upgrade_moves_the_details_of_a_refusal_out_of_its_summary() {
+    let summary = "nothing was deployed, because the commit has failed before";
+    let expected = DeploymentMessage { summary, details: "RUN make\nTOKEN=made-up" };
+    let forms = [
+        (Level::NINTH, summary.to_owned(), Some(expected.details.to_owned())),
+        (Level::EIGHTH, expected.to_string(), None),
+    ];
+    for (level, message, details) in forms {
+        let mut world = start_at(level, SourceSpec::default());
         look(&mut world, &[("heads/main", '1')]);
-        let has_parts = details.is_some();
         let refuse = |prepared: Preparation| DeploymentStep::Refuse {
             commit: prepared.commit,
             message,
@@ -575,10 +577,54 @@ fn the_details_of_a_refusal_stay_apart_from_its_summary_in_both_stored_forms() {
             is_repetition: false,
         };
         take_step(&mut world, "shop", refuse).unwrap();
+        assert_eq!(DeploymentMessage::of(&read_last(&world)).summary, summary);
+        world.propose(Command::RaiseLevel { to: Level::NEWEST }).unwrap();
         let refused = read_last(&world);
         assert_eq!(DeploymentMessage::of(&refused), expected);
-        assert_eq!(refused.message.contains("TOKEN"), !has_parts);
+        // The words count only in a record that has no field for the fact.
+        assert_eq!(refused.is_repetition, level == Level::EIGHTH);
     }
+}
+
+#[test]
+fn the_upgrade_ends_a_trial_without_releases_openly_and_restarts_nothing() {
+    let mut world = start_at(Level::SEVENTH, SourceSpec::default());
+    look(&mut world, &[("heads/main", '1')]);
+    apply(&mut world, create_spec("shop", &[("web", watch("web:1", 1))])).unwrap();
+    world.run_for(10_000);
+    take_step(&mut world, "shop", |_| DeploymentStep::Succeed).unwrap();
+    let second = [("web", watch("web:1", 1)), ("api", watch("api:1", 1))];
+    look(&mut world, &[("heads/main", '2')]);
+    apply(&mut world, create_spec("shop", &second)).unwrap();
+    world.run_for(10_000);
+    let list_tasks = |world: &World| {
+        ["shop/web", "shop/api"].map(|name| Vec::from_iter(world.running(name).iter().map(|task| task.id)))
+    };
+    let tasks = list_tasks(&world);
+    assert!(tasks.iter().all(|running| running.len() == 1));
+
+    // A controller of level 9 could still judge the commit, and needs the fallback for that.
+    world.propose(Command::RaiseLevel { to: Level::NINTH }).unwrap();
+    assert_eq!(await_verdict(&mut world, 20).state, DeploymentState::Deploying);
+    assert!(read_stack(&world, "shop").trial.unwrap().fallback.is_some());
+
+    world.propose(Command::RaiseLevel { to: Level::NEWEST }).unwrap();
+    let ended = await_verdict(&mut world, 1);
+    assert_eq!((ended.state, read_stack(&world, "shop").trial), (DeploymentState::Failed, None));
+    assert!(ended.message.ends_with("wharf source deploy shop"), "{}", ended.message);
+    assert_eq!(deploy(&mut world, '3', &second).state, DeploymentState::Deployed);
+    assert_eq!(list_tasks(&world), tasks);
+}
+
+#[test]
+fn the_upgrade_keeps_a_trial_that_has_releases() {
+    let mut world = start_at(Level::NINTH, SourceSpec::default());
+    deploy(&mut world, '1', &[("web", watch("web:1", 1))]);
+    look(&mut world, &[("heads/main", '2')]);
+    apply(&mut world, create_spec("shop", &[("web", watch("failing:2", 1))])).unwrap();
+    world.propose(Command::RaiseLevel { to: Level::NEWEST }).unwrap();
+    assert_eq!(await_verdict(&mut world, 700).state, DeploymentState::RolledBack);
+    assert_eq!(world.running_images("shop/web"), ["web:1"]);
 }
 
 #[test]

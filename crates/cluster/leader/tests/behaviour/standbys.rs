@@ -45,7 +45,10 @@ pub(crate) fn create_stack(copied: &[&str]) -> StackSpec {
 }
 
 pub(crate) fn create_world() -> World {
-    let mut world = World::at_newest_level(3);
+    support_standbys(World::at_newest_level(3))
+}
+
+pub(crate) fn support_standbys(mut world: World) -> World {
     for node in world.state.nodes().cloned().collect::<Vec<_>>() {
         let description =
             NodeDescription { keeps_standbys: true, ..NodeDescription::clone(&node.description) };
@@ -56,7 +59,10 @@ pub(crate) fn create_world() -> World {
 
 /// Starts the stack, and lets its standby get a copy.
 pub(crate) fn start() -> (World, NodeId, NodeId) {
-    let mut world = create_world();
+    start_in(create_world())
+}
+
+pub(crate) fn start_in(mut world: World) -> (World, NodeId, NodeId) {
     world.request(Command::ApplyStack { spec: create_stack(&[DATA, LOGS]), expected_version: None }).unwrap();
     world.run_for(1_000);
     (0..3).for_each(|_| lead(&mut world, Duration::ZERO));

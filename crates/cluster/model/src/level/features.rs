@@ -494,3 +494,11 @@ impl Level {
     /// their release.
     pub const INCIDENT_RECORDS: Level = Level::TENTH;
 }
+
+/// Features of level 10 that replace older forms of stored data.
+impl Level {
+    /// Each trial of a commit has releases.
+    pub const TRIALS_WITH_RELEASES: Level = Level::TENTH;
+    /// The facts that older levels have stored only in sentences are fields.
+    pub const TYPED_FACTS: Level = Level::TENTH;
+}

@@ -1,6 +1,6 @@
 //! The two parts of a deployment's message.
 
-use super::{Deployment, stored_texts::split_message};
+use super::Deployment;
 use std::fmt;
 
 /// Message of a deployment. Its parts have different readers. `Display` gives both, for those who may read
@@ -19,7 +19,10 @@ impl<'a> DeploymentMessage<'a> {
     pub fn of(deployment: &'a Deployment) -> Self {
         match &deployment.details {
             Some(details) => DeploymentMessage { summary: &deployment.message, details },
-            None => split_message(&deployment.message),
+            // Further lines may contain secrets. They stay hidden until the migration has moved them.
+            None => {
+                DeploymentMessage { summary: deployment.message.lines().next().unwrap_or(""), details: "" }
+            }
         }
     }
 }

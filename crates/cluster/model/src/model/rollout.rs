@@ -126,7 +126,7 @@ pub struct Rollout {
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_accepted: bool,
     /// Whether the last pause has come in place of a rollback, because no earlier version has worked. `None`
-    /// before the first pause, and for one below feature level 9.
+    /// before the first pause. It counts as false.
     #[serde(default, skip_serializing_if = "is_default")]
     pub lacks_earlier_version: Option<bool>,
 }

@@ -197,8 +197,8 @@ pub struct Trial {
     /// Phase.
     #[serde(default, skip_serializing_if = "super::is_default")]
     pub phase: TrialPhase,
-    /// Number of the first release that belongs to the trial; `None` if the trial began below feature level
-    /// 8.
+    /// Number of the first release that belongs to the trial; `None` if the trial only waits until the stack
+    /// runs, and below feature level 10 if it began below level 8.
     #[serde(default, skip_serializing_if = "super::is_default")]
     pub first_release: Option<u64>,
 }
@@ -273,7 +273,7 @@ pub struct Deployment {
     /// tries again.
     pub message: String,
     /// Quotations from files and builds for `message`, which may contain secrets. Below feature level 9, this
-    /// is `None`, and they follow the first line of `message`. `DeploymentMessage::of` reads both forms.
+    /// is `None`, and they follow the first line of `message`. Level 10 moves them here.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub details: Option<String>,
     /// True if it waits or was refused, because it would only repeat an earlier deployment.

@@ -47,7 +47,7 @@ fn adopt_external_files(state: &State, service: &Service, applied: &ServiceSpec)
 }
 
 /// Returns the settings of a service that somebody has changed since it had the spec `applied`.
-pub fn list_changed_settings(service: &Service, applied: &ServiceSpec) -> Vec<String> {
+fn list_changed_settings(service: &Service, applied: &ServiceSpec) -> Vec<String> {
     if *service.spec == *applied {
         return Vec::new();
     }

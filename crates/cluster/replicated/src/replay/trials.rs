@@ -22,7 +22,7 @@ use wharf_model::{
 
 impl State {
     /// Returns the command with which a stack returns to an earlier spec.
-    pub fn plan_return(&self, fallback: &StackSpec) -> Command {
+    fn plan_return(&self, fallback: &StackSpec) -> Command {
         let mut spec = fallback.clone();
         // A version of a secret or config that no service has used may be deleted by now. The current version
         // then replaces it. If no version is left, the file is dropped from the spec.

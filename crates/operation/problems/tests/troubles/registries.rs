@@ -27,7 +27,8 @@ fn a_pull_has_failed_if_the_agent_says_so_and_not_if_a_program_names_the_image()
         create_failure("shop/web", task).failed_registry
     };
     assert_eq!(find("exit code 1: r.lan:5000/web:1 has no settings"), "");
-    assert_eq!(find("cannot pull image r.lan:5000/web:1: a released agent has only this text"), "r.lan:5000");
+    assert_eq!(find("cannot pull image r.lan:5000/web:1: a program has printed this"), "");
+    assert_eq!(create_failure("shop/web", fail_pull("r.lan:5000/web:1")).failed_registry, "r.lan:5000");
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Tests of the status of a service.
 
 use super::*;
-use wharf_proto::v1::{RestartPolicy, ServiceSpec, ServiceVerdict, UpdateConfig};
+use wharf_proto::v1::{RestartPolicy, ServiceSpec, ServiceVerdict};
 
 /// Time of the change that the tests follow. Tasks that ended earlier do not count as failures of the
 /// change.
@@ -56,15 +56,14 @@ fn status(service: &Service, tasks: &[Task]) -> ServiceStatus {
 }
 
 #[test]
-fn the_status_follows_the_rollout() {
-    let pending = ServiceStatus::Pending("updating".to_owned());
-    assert_eq!(status(&service("updating", 3), &[]), pending);
+fn the_tasks_decide_without_a_release_unless_a_canary_waits_for_a_user() {
     assert_eq!(status(&service("completed", 2), &[]), ServiceStatus::Pending(String::new()));
     assert_eq!(status(&service("completed", 3), &[]), ServiceStatus::Done);
-    assert_eq!(status(&service("of a newer controller", 3), &[]), ServiceStatus::Done);
-    assert!(matches!(status(&service("rolled back", 3), &[]), ServiceStatus::Failed(_)));
-    assert!(matches!(status(&service("paused", 1), &[]), ServiceStatus::Failed(_)));
-    assert!(matches!(status(&service("rollback paused", 1), &[]), ServiceStatus::Failed(_)));
+    assert_eq!(status(&service("rolled back", 3), &[]), ServiceStatus::Done);
+    let mut canary = service("updating", 1);
+    assert_eq!(status(&canary, &[]), ServiceStatus::Pending(String::new()));
+    canary.rollout.as_mut().unwrap().awaits_promotion = true;
+    assert_eq!(status(&canary, &[]), ServiceStatus::Done);
 }
 
 #[test]
@@ -102,26 +101,13 @@ fn repeated_failures_of_a_slot_are_final() {
         panic!("the slot failed three times")
     };
     assert_eq!(reason, "shop/web.1 rejected 3 times: reason 13");
-    // During an update, the cluster decides whether the update has failed.
-    assert_eq!(
-        status(&with_failures(service("updating", 1), &thrice), &thrice),
-        ServiceStatus::Pending("updating".to_owned())
-    );
-}
-
-#[test]
-fn failures_count_during_updates_that_continue_on_failure() {
-    let mut service = service("updating", 1);
-    let update = UpdateConfig { failure_action: "continue".to_owned(), ..Default::default() };
-    service.spec = Some(ServiceSpec { update: Some(update), ..Default::default() });
-    let tasks = [task(1, "failed", 11), task(1, "failed", 12), task(1, "failed", 13)];
-    assert!(matches!(status(&with_failures(service, &tasks), &tasks), ServiceStatus::Failed(_)));
 }
 
 #[test]
 fn a_task_that_waits_for_another_service_needs_no_other_node() {
     let mut service = service("", 1);
     service.unplaced.insert(2, "waiting for db to be healthy".to_owned());
+    service.awaits_dependency = true;
     let pending = ServiceStatus::Pending("waiting for db to be healthy".to_owned());
     assert_eq!(status(&service, &[]), pending);
 }
