@@ -1,5 +1,5 @@
-//! Reads the one fact that the proxies of nodes report only as text. It is the kernel's wording, and is not in
-//! the replicated state, so no migration can convert it.
+//! Reads the one fact that the proxies of nodes report only as text. It is the kernel's wording, and is not
+//! in the replicated state, so no migration can convert it.
 
 use wharf_proto::v1::RouteOutcomes;
 
