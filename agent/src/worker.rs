@@ -258,8 +258,8 @@ pub struct Worker {
     moving_tasks: Mutex<BTreeSet<TaskId>>,
     /// Tasks in which `exec` commands of users may be running.
     entered_tasks: Mutex<BTreeSet<TaskId>>,
-    /// Ids of the containers of `wharf exec --image` that this agent has started, and not removed yet.
-    tools: Mutex<BTreeSet<TaskId>>,
+    /// Containers of `wharf exec --image` that this agent has started, and not removed yet.
+    tools: Mutex<BTreeMap<TaskId, tools::ToolLock>>,
     /// Tasks to which no node opens new connections any more, so that they may be stopped.
     released: Mutex<BTreeSet<TaskId>>,
     /// Ports at which each service listened before a release stopped it, with that time, by the id of the
@@ -556,7 +556,7 @@ impl Worker {
         if let Some(entry) = self.tasks.lock().get(&task) {
             entry.pauses.send_replace(());
         }
-        Ok(())
+        self.pass_pause_to_tools(task).await
     }
 }
 

@@ -53,15 +53,17 @@ pub(crate) fn create_tool_container(
     }
 }
 
-/// Returns the effective ids in the text of `/proc/PID/status`.
-pub(crate) fn parse_process_user(status: &str) -> Option<runtime::User> {
+/// Returns the effective ids in the text of `/proc/PID/status`, as the container sees them. `first_id` is the
+/// node's id of the container's root user.
+pub(crate) fn parse_process_user(status: &str, first_id: u32) -> Option<runtime::User> {
     let parse_ids = |field: &str| -> Option<Vec<u32>> {
         let line = status.lines().find_map(|line| line.strip_prefix(field))?;
         line.split_whitespace().map(|word| word.parse().ok()).collect()
     };
+    let to_inner = |id: &u32| id.checked_sub(first_id);
     Some(runtime::User::Ids {
-        uid: *parse_ids("Uid:")?.get(1)?,
-        gid: *parse_ids("Gid:")?.get(1)?,
-        additional_gids: parse_ids("Groups:")?,
+        uid: to_inner(parse_ids("Uid:")?.get(1)?)?,
+        gid: to_inner(parse_ids("Gid:")?.get(1)?)?,
+        additional_gids: parse_ids("Groups:")?.iter().filter_map(to_inner).collect(),
     })
 }

@@ -340,7 +340,7 @@ impl Runner {
         }
         match self.worker.components.runtime.clone().wait(&self.id.to_string()).await {
             Ok(exit) => {
-                self.set_exit(exit);
+                self.set_exit(exit).await;
                 true
             }
             Err(error) => {
@@ -351,7 +351,8 @@ impl Runner {
     }
 
     /// Records that the container has ended, when none of its processes is running any more.
-    pub(super) fn set_exit(&mut self, exit: Exit) {
+    pub(super) async fn set_exit(&mut self, exit: Exit) {
+        Box::pin(self.worker.end_tools(self.id)).await;
         self.exit = Some(exit);
         self.observed.container = ObservedContainer::Ended;
         self.retry_delays = RETRY_BACKOFF.build();
@@ -459,7 +460,7 @@ impl Runner {
         let id = self.id.to_string();
         let grace = grace.saturating_sub(hooks_time).max(MIN_GRACE.min(grace));
         match self.worker.components.runtime.clone().stop(&id, signal, grace).await {
-            Ok(exit) => self.set_exit(exit),
+            Ok(exit) => self.set_exit(exit).await,
             Err(error) => self.handle_runtime_error(&error).await,
         }
     }

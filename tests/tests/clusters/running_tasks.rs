@@ -418,6 +418,9 @@ fn copies_and_images_contain_the_users_of_the_container() {
         cluster.run_ok(&["run", "--rm", &name, "stat", "-c", "%u:%g", "/etc/mine", "/etc/passwd"]),
         "33:44\n0:0\n"
     );
+    // A tool joins the task's user namespace.
+    let script = "readlink /proc/self/ns/user; id -u; stat -c %u /etc/passwd /proc/1/root/etc/mine";
+    assert_eq!(cluster.run_ok(&["exec", "--image", &name, TASK, "sh", "-c", script]), sh(&cluster, script));
 
     let docker = cluster.docker_on_node(0);
     docker.run_ok(&["run", "-d", "--init", "--name", "mapped", &name, "sleep", "1000"]);

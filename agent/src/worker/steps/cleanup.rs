@@ -28,6 +28,7 @@ impl Worker {
         let components = &self.components;
         self.remove_step(id).await?;
         components.runtime.delete(&id.to_string()).await?;
+        Box::pin(self.end_tools(id)).await;
         // No process of the task is left, so its successor may write to the same volumes.
         self.release_slot(id);
         components.network.detach(id).await?;

@@ -206,7 +206,7 @@ impl Runner {
                 tokio::select! {
                     exit = &mut exit => {
                         match exit {
-                            Ok(exit) => self.set_exit(exit),
+                            Ok(exit) => self.set_exit(exit).await,
                             Err(error) => self.handle_runtime_error(&error).await,
                         }
                         return;

@@ -21,6 +21,9 @@ pub struct SharedNamespaces {
     /// UTS namespace. The container then must have no host name or domain name of its own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub uts: Option<PathBuf>,
+    /// User namespace. [`ContainerSpec::users`] must be its range of ids.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub user: Option<PathBuf>,
 }
 
 /// Returns the namespaces that the container does not share with the host.
@@ -31,15 +34,15 @@ pub(crate) fn choose_oci_namespaces(spec: &ContainerSpec, host: &HostFacts) -> V
         namespace
     };
     let mut list = vec![new(LinuxNamespaceType::Mount)];
-    if spec.users.is_some() {
-        list.push(new(LinuxNamespaceType::User));
-    }
     // With a path, the container joins that existing namespace. Without one, it gets a new namespace.
     let new_or_joined = |kind: LinuxNamespaceType, path: &Option<PathBuf>| {
         let mut namespace = new(kind);
         namespace.set_path(path.clone());
         namespace
     };
+    if spec.users.is_some() {
+        list.push(new_or_joined(LinuxNamespaceType::User, &spec.shared_namespaces.user));
+    }
     if !spec.host_pid {
         list.push(new_or_joined(LinuxNamespaceType::Pid, &spec.shared_namespaces.pid));
     }
