@@ -308,9 +308,9 @@ async fn describe_service(
     add_line(&mut text, "Version", &service.template.to_string());
     add_line(&mut text, "Updated", &format_timestamp(service.updated));
     if let Some(rollout) = &service.rollout {
-        let rollout_text =
-            format!("{} (version {} to {}) {}", rollout.state, rollout.from, rollout.to, rollout.message);
-        add_line(&mut text, "Rollout", rollout_text.trim_end());
+        let rollout_text = format!("{} (version {} to {})", rollout.state, rollout.from, rollout.to);
+        let separator = if rollout.message.is_empty() { "" } else { ": " };
+        add_line(&mut text, "Rollout", &format!("{rollout_text}{separator}{}", rollout.message));
     }
     add_resources_and_placement(&mut text, service);
     networks::add_service_addresses(service, networks, &mut text);

@@ -62,7 +62,8 @@ pub fn preview_drain(state: &State, node: NodeId) -> Result<Vec<DrainImpact>, Re
         Some(DrainImpact { service: sleeper.service, tasks: 1, running: 0, reason, is_idle: true })
     });
     let stopped = list_stranded_stops(state, &after)?.into_iter().map(|stopped| {
-        let reason = format!("it is stopped, and cannot start: {}", stopped.reason);
+        let reason =
+            format!("it is already stopped, and a later start would find no node: {}", stopped.reason);
         DrainImpact { service: stopped.service, tasks: 1, running: 0, reason, is_idle: true }
     });
     Ok(impacts.chain(sleepers).chain(stopped).collect())

@@ -490,8 +490,8 @@ impl Level {
 
 /// Features of level 10 for queries about the past.
 impl Level {
-    /// Stacks share the history of events fairly, each fatal lack of memory is an event, and audit entries name
-    /// their release.
+    /// Stacks share the history of events fairly, each fatal lack of memory is an event, audit entries name
+    /// their release, and rollbacks have clearer texts.
     pub const INCIDENT_RECORDS: Level = Level::TENTH;
 }
 

@@ -11,6 +11,7 @@ use crate::{
         rules::{EventsResult, Handler, Rules},
         services::{restore_spec, stacks::derive_contents},
     },
+    replay::records::describe_joint_rollback,
     state::{
         Rejection, State,
         services::{canaries::list_other_versions, failed_task::find_failed_task},
@@ -219,10 +220,7 @@ fn explain_rollouts(
             (failure.message.clone(), find_failed_task(state, failed))
         } else {
             (
-                format!(
-                    "it was to change together with {}, which has failed: {}",
-                    failed.name, failure.message
-                ),
+                describe_joint_rollback(state, &failed.name, &failure.message),
                 Some(RollbackCause::Service(failed.name.to_string().into())),
             )
         };

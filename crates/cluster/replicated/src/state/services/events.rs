@@ -3,7 +3,7 @@
 use super::{failed_task::find_failed_task, find_run_owner};
 use crate::{
     event::{Event, NewRollout},
-    replay::change_records,
+    replay::{change_records, records::describe_rollback},
     state::{
         ReconcileQueue, State,
         domain::{Domain, advance_next_id, change, get_mut},
@@ -114,7 +114,7 @@ impl Domain for Services {
                     Content::new("service", service(*id), "updated", "its tasks are being replaced")
                 }
                 Some(NewRollout::Rollback) => {
-                    Content::new("service", service(*id), "rolled back", "its older template comes back")
+                    Content::new("service", service(*id), "rolled back", describe_rollback(state))
                 }
                 None => Content::new("service", service(*id), "updated", ""),
             },
