@@ -211,3 +211,13 @@ pub(crate) async fn store(call: &Call, command: Command) -> Result<(), Status> {
     call.proposer.propose(/* request */ None, command).await?;
     Ok(())
 }
+
+/// Returns the options with which `wharf apply` has last chosen the files of a stack. There are none if the
+/// cluster has no readable project of it.
+pub(crate) fn find_apply_options(call: &Call, state: &State, stack: &str) -> Vec<String> {
+    let read_listing = |version: &str| {
+        Contents::new(call.vault.key_for_stored_data(state).ok()?, state, stack).read_listing(version).ok()
+    };
+    let Some(version) = state.find_last_project(stack) else { return Vec::new() };
+    read_listing(version).map(|listing| last_apply::list_apply_options(&listing)).unwrap_or_default()
+}

@@ -1,7 +1,7 @@
 //! Serves the list of problems. Only the leader keeps the list. The controller that receives a request
 //! fetches the unfiltered list from the leader, and then removes the problems that its caller may not see.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use tokio::time::timeout;
 use tonic::{Request, Response, Status};
@@ -10,15 +10,21 @@ use super::PublishedProblems;
 use crate::{
     access::{Call, refuse},
     core::Core,
+    features::projects::find_apply_options,
 };
 use wharf_diagnosis::list_notices;
 use wharf_problems::{NO_BACKUP_NOTICE, select_problems};
+use wharf_proto::remedies::RemedyKind;
 use wharf_proto::v1::{
-    ListProblemsRequest, Problems,
+    ListProblemsRequest, Problem, Problems, Remedy,
     metrics_api_client::MetricsApiClient,
     problem_api_server::{ProblemApi, ProblemApiServer},
 };
-use wharf_replicated::access::{Action, Rights, hide_foreign_names};
+use wharf_replicated::{
+    access::{Action, Rights, hide_foreign_names},
+    state::State,
+};
+use wharf_units::CommandLine;
 
 /// Longest wait for the next round (one update of the list by `rounds::run`), which includes the latest
 /// changes. After this time, the request is answered with the previous list.
@@ -56,11 +62,29 @@ impl ProblemApi for ProblemService {
         for problem in &mut problems {
             problem.reason = hide_foreign_names(&state, call.rights(), &problem.reason);
         }
+        name_files_in_remedies(&call, &state, &mut problems);
         let notices = list_notices(&state, call.rights(), &stack);
         // Clients of feature level 9 read this notice from a field of its own.
         let summary = notices.iter().find(|notice| notice.kind == NO_BACKUP_NOTICE);
         let without_backup = summary.map(|notice| notice.text.clone()).unwrap_or_default();
         Ok(Response::new(Problems { problems, without_backup, notices, ..all }))
+    }
+}
+
+/// Lets the remedies that deploy a Compose file name the files of the stack's last apply. Only those who may
+/// deploy the stack may read its project.
+fn name_files_in_remedies(call: &Call, state: &State, problems: &mut [Problem]) {
+    let mut known: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for Problem { stack, remedies, .. } in problems {
+        if !call.rights().allows(Action::Deploy, stack) {
+            continue;
+        }
+        for remedy in remedies.iter_mut().filter(|remedy| remedy.kind() == RemedyKind::Apply) {
+            let options =
+                known.entry(stack.clone()).or_insert_with(|| find_apply_options(call, state, stack));
+            let command = CommandLine::new(remedy.words.clone()).args(options.iter().map(String::as_str));
+            *remedy = Remedy::of_kind(RemedyKind::Apply, remedy.text.clone(), &command);
+        }
     }
 }
 

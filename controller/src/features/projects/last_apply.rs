@@ -124,6 +124,34 @@ pub(super) fn create_outline(listing: &ProjectListing) -> Option<ProjectListing>
     Some(ProjectListing { entries, layout: Some(layout) })
 }
 
+/// Returns the options with which `wharf apply` reads the same files again in the project's directory. Those
+/// that only name the defaults are left out.
+pub(super) fn list_apply_options(listing: &ProjectListing) -> Vec<String> {
+    let Some(layout) = &listing.layout else { return Vec::new() };
+    let files = Files { listing, layout };
+    let mut options = Vec::new();
+    let mut add = |option: &str, value: &Path| {
+        options.extend([option.to_owned(), value.to_string_lossy().into_owned()]);
+    };
+    let compose_files = Vec::from_iter(layout.compose_files.iter().map(|path| files.to_relative(path)));
+    if !matches!(&compose_files[..], [only] if is_default_file(only)) {
+        for path in &compose_files {
+            add("-f", path);
+        }
+    }
+    for path in &layout.env_files {
+        // A file outside of the project was not uploaded, and its name is unknown.
+        let name = if files.find_content(path).is_some() { files.to_relative(path) } else { "FILE".into() };
+        if layout.env_files.len() > 1 || name != Path::new(".env") {
+            add("--env-file", &name);
+        }
+    }
+    for profile in &layout.profiles {
+        add("--profile", Path::new(profile));
+    }
+    options
+}
+
 fn list_unset_variables<'a>(last: &ProjectLayout, new: &'a ProjectLayout) -> Vec<&'a UnsetVariable> {
     let mut had_value: BTreeSet<&str> = last.set_variables.iter().map(String::as_str).collect();
     // Only an included project has set these.
