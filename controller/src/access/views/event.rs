@@ -59,11 +59,25 @@ impl View for v1::Event {
             Some(Kind::Config) => is_object_visible(Subject::File(FileKind::Config, name)),
             _ => false,
         };
+        let may_read = may_read && !is_of_earlier_stack(self, state, rights);
         if may_read {
             self.message = hide_foreign_names(state, rights, &self.message);
         }
         may_read
     }
+}
+
+/// Returns whether an event is about a removed stack, or its services or tasks, whose name another stack has
+/// taken. As with logs, only a user who may read all stacks sees those.
+fn is_of_earlier_stack(event: &v1::Event, state: &State, rights: &Rights) -> bool {
+    if !matches!(event.kind(), Some(Kind::Stack | Kind::Service | Kind::Task))
+        || rights.allows(Action::Read, "*")
+    {
+        return false;
+    }
+    let named = event.name.split('/').next().unwrap_or_default();
+    let stack = if event.stack.is_empty() { named } else { event.stack.as_str() };
+    state.stack(stack).is_some_and(|stack| event.at < stack.created.0)
 }
 
 /// Returns whether an event passes the filter's stack, service and names. The name of the event's object is
