@@ -5,7 +5,7 @@ mod lookup;
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, ErrorKind, Read};
-use std::net::{IpAddr, SocketAddr, TcpStream};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, UdpSocket};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -55,6 +55,8 @@ pub(super) async fn probe(
                 };
                 probed.set_outcome(outcome);
                 probed.address = address.map(|address| address.to_string()).unwrap_or_default();
+                let source = address.and_then(|address| find_source(SocketAddr::new(address, port)).ok());
+                probed.source_address = source.map(|source| source.to_string()).unwrap_or_default();
             }
             Ok(probed)
         });
@@ -91,6 +93,15 @@ fn connect(addresses: &[IpAddr], port: u16) -> (Outcome, Option<IpAddr>) {
         }
     }
     first_failure.unwrap_or((Outcome::UnknownName, None))
+}
+
+/// Returns the address that the kernel chooses for packets to a destination. It sends nothing.
+fn find_source(destination: SocketAddr) -> io::Result<IpAddr> {
+    let any: IpAddr =
+        if destination.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0))?;
+    socket.connect(destination)?;
+    Ok(socket.local_addr()?.ip())
 }
 
 fn classify(error: &io::Error) -> Outcome {

@@ -1,6 +1,7 @@
 //! `wharf doctor TASK HOST:PORT`: finds out why a task cannot reach a port. This file collects the facts with
 //! the user's own rights, so they contain nothing of other stacks. `verdict` draws the conclusions.
 
+mod published;
 mod verdict;
 
 use crate::{
@@ -11,10 +12,11 @@ use crate::{
     names,
     output::print_line,
 };
+use published::PublishedPort;
 use verdict::{Destination, Facts, Listeners};
 use wharf_proto::v1::{
-    ConnectionProbe, GetRequest, Interaction, Kind, ProbedConnection, Service, Task, interaction::What,
-    server_frame::Frame,
+    ConnectionProbe, ContainerSpec, GetRequest, Interaction, Kind, ProbedConnection, Service, Task,
+    interaction::What, server_frame::Frame,
 };
 
 /// Largest number of the destination's tasks whose listeners are read.
@@ -76,6 +78,7 @@ pub(crate) async fn diagnose(client: &Client, question: &Question) -> Result<()>
         Some(service) => Some(examine(client, service, question.port).await?),
         None => None,
     };
+    let published = PublishedPort::find(client, &services, &task, &attempt, question.port.into()).await?;
     let facts = Facts {
         task: &task,
         service,
@@ -84,6 +87,7 @@ pub(crate) async fn diagnose(client: &Client, question: &Question) -> Result<()>
         networks: &networks,
         attempt: &attempt,
         destination,
+        published,
     };
     for (check, result) in facts.list_checks() {
         print_line(&format!("{check:<9} {result}"))?;
@@ -122,4 +126,13 @@ async fn probe(client: &Client, target: String, host: &str, port: u16) -> Result
         }
     }
     Err(Failure::failed(format!("the node of {name} has sent no result; try again")))
+}
+
+fn find_container(service: &Service) -> Option<&ContainerSpec> {
+    service.spec.as_ref()?.template.as_ref()?.container.as_ref()
+}
+
+fn join<T: ToString>(items: impl IntoIterator<Item = T>) -> String {
+    let texts: Vec<String> = items.into_iter().map(|item| item.to_string()).collect();
+    if texts.is_empty() { "none".to_owned() } else { texts.join(", ") }
 }

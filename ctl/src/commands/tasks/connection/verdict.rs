@@ -1,13 +1,14 @@
 //! Explains the result of a connection attempt. The attempt decides whether the connection works; the other
 //! facts only choose the cause.
 
+use super::{find_container, join, published::PublishedPort};
 use crate::output::advise_wharf;
 use std::{
     collections::BTreeSet,
     net::{IpAddr, SocketAddr},
 };
 use wharf_model::TaskState;
-use wharf_proto::v1::{ContainerSpec, Network, ProbedConnection, Service, Task, probed_connection::Outcome};
+use wharf_proto::v1::{Network, ProbedConnection, Service, Task, probed_connection::Outcome};
 
 /// Everything that is known about a connection.
 pub(super) struct Facts<'a> {
@@ -21,6 +22,8 @@ pub(super) struct Facts<'a> {
     pub(super) attempt: &'a ProbedConnection,
     /// Present if the host is the name of a service that the user may read.
     pub(super) destination: Option<Destination<'a>>,
+    /// Present if the address is a node's, and a service that the user may read publishes the port there.
+    pub(super) published: Option<PublishedPort>,
 }
 
 /// Service that a connection is meant for.
@@ -37,10 +40,6 @@ pub(super) enum Listeners {
     Known(Vec<SocketAddr>),
     /// Reason why they could not be read.
     Unknown(String),
-}
-
-fn find_container(service: &Service) -> Option<&ContainerSpec> {
-    service.spec.as_ref()?.template.as_ref()?.container.as_ref()
 }
 
 /// Returns the networks that a service declares, and those to which its tasks were connected later.
@@ -71,11 +70,6 @@ pub(super) fn find_destination<'a>(services: &'a [Service], task: &Task, host: &
         let is_near = list_networks(Some(*service), &[]).iter().any(|name| own_networks.contains(name));
         (is_near, service.stack == task.stack)
     })
-}
-
-fn join<T: ToString>(items: impl IntoIterator<Item = T>) -> String {
-    let texts: Vec<String> = items.into_iter().map(|item| item.to_string()).collect();
-    if texts.is_empty() { "none".to_owned() } else { texts.join(", ") }
 }
 
 impl Facts<'_> {
@@ -119,6 +113,7 @@ impl Facts<'_> {
         if self.is_confined() {
             checks.push(("rule", "all of the task's networks are internal".to_owned()));
         }
+        checks.extend(self.published.iter().map(|published| ("rule", published.describe_rule())));
         if let Some(destination) = &self.destination {
             for (task, listeners) in &destination.listeners {
                 let result = match listeners {
@@ -230,6 +225,12 @@ impl Facts<'_> {
                 "{name} has only networks with internal: true, so it reaches only the services in them; check \
                  the name, or add another network to the service"
             );
+        }
+        // A node drops the packets that a rule does not admit.
+        if outcome == Outcome::TimedOut
+            && let Some(cause) = self.published.as_ref().and_then(PublishedPort::explain_silence)
+        {
+            return cause;
         }
         let list_services = advise_wharf(["get", "services"]);
         match outcome {
