@@ -1,4 +1,5 @@
-//! Creates the container of a *tool*: a command of another image that `wharf exec --image` runs beside a task.
+//! Creates the container of a *tool*: a command of another image that `wharf exec --image` runs beside a
+//! task.
 
 use std::path::{Path, PathBuf};
 

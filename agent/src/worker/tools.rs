@@ -34,8 +34,8 @@ const PAUSE_INTERVAL: Duration = Duration::from_millis(500);
 /// Lock of a tool, which is held while it is started, paused, resumed, killed or removed.
 pub(super) type ToolLock = Arc<tokio::sync::Mutex<()>>;
 
-/// Returns the ids for the tools of a task. No task has them, because the cluster counts from 1, and no step of
-/// `pre_start`.
+/// Returns the ids for the tools of a task. No task has them, because the cluster counts from 1, and no step
+/// of `pre_start`.
 fn list_tool_ids(task: TaskId) -> impl Iterator<Item = TaskId> {
     // The tool of an earlier agent is removed like a task, but has no tools itself.
     let count = if task.0 >> 60 == 0 { MAX_TOOLS } else { 0 };
@@ -83,7 +83,8 @@ impl Worker {
         let (in_use, released) = oneshot::channel::<()>();
         let (report, started) = oneshot::channel();
         let worker = self.clone();
-        // The caller is dropped when its client leaves. That must interrupt neither the start nor the removal.
+        // The caller is dropped when its client leaves. That must interrupt neither the start nor the
+        // removal.
         tokio::spawn(async move {
             let starting = lock.lock().await;
             let result = Box::pin(worker.create_tool(id, task, &image, &exec)).await;
@@ -127,7 +128,8 @@ impl Worker {
         self.tools.lock().get(&id).cloned()
     }
 
-    /// Pauses or resumes the tools of a task, after that was done to the task. None starts beside a paused task.
+    /// Pauses or resumes the tools of a task, after that was done to the task. None starts beside a paused
+    /// task.
     pub(super) async fn pass_pause_to_tools(&self, task: TaskId) -> Result<(), RuntimeError> {
         for id in list_tool_ids(task) {
             if let Some(lock) = self.find_tool_lock(id) {
@@ -139,8 +141,8 @@ impl Worker {
         Ok(())
     }
 
-    /// Keeps a tool as paused as its task, and never returns. A stop or a kill resumes only the task, which with
-    /// cgroup v1 cannot end beside a paused tool.
+    /// Keeps a tool as paused as its task, and never returns. A stop or a kill resumes only the task, which
+    /// with cgroup v1 cannot end beside a paused tool.
     async fn follow_pauses(&self, task: TaskId, tool: TaskId, lock: &ToolLock) {
         loop {
             tokio::time::sleep(PAUSE_INTERVAL).await;
@@ -164,8 +166,8 @@ impl Worker {
         ignore_absent(copy.await)
     }
 
-    /// Kills the tools of a task that has ended, and waits for their end. The kernel does that only if the pid
-    /// namespace is the task's own.
+    /// Kills the tools of a task that has ended, and waits for their end. The kernel does that only if the
+    /// pid namespace is the task's own.
     pub(super) async fn end_tools(&self, task: TaskId) {
         for id in list_tool_ids(task) {
             let left_over = self.is_left_over(id).then(ToolLock::default);
@@ -232,7 +234,8 @@ impl Worker {
     }
 }
 
-/// Gives a container the namespaces of a process. The caller keeps the result until the container has started.
+/// Gives a container the namespaces of a process. The caller keeps the result until the container has
+/// started.
 fn join_namespaces(container: &mut ContainerSpec, pid: i32) -> std::io::Result<OpenNamespaces> {
     let mut namespaces = OpenNamespaces::default();
     let shared = &mut container.shared_namespaces;

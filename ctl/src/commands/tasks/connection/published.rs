@@ -42,7 +42,8 @@ fn find_ingress_target(service: &Service, port: u32) -> Option<u32> {
 }
 
 impl PublishedPort {
-    /// Returns the port that `task` has tried, if the address is a node's, and one of `services` publishes it.
+    /// Returns the port that `task` has tried, if the address is a node's, and one of `services` publishes
+    /// it.
     pub(super) async fn find(
         client: &Client,
         services: &[Service],
