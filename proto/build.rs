@@ -74,6 +74,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .field_attribute(".wharf.v1.Node.used", "#[serde(skip_serializing_if = \"Option::is_none\")]")
         .field_attribute(".wharf.v1.Node.limits", "#[serde(skip_serializing_if = \"Option::is_none\")]")
         .field_attribute(".wharf.v1.NodeDescription.disk_stamp", "#[serde(skip)]")
+        .field_attribute(".wharf.v1.Volume.backup_obstacle", "#[serde(skip)]")
         .field_attribute(".wharf.v1.SourceRule.is_implied", "#[serde(skip)]")
         .field_attribute(".wharf.v1.StackSpec.skips_point", "#[serde(skip)]")
         .field_attribute(".wharf.v1.StackSpec.tells_pins", "#[serde(skip)]")

@@ -144,10 +144,7 @@ impl Core {
                 Err(ReadError::NoQuorum { .. }) if Instant::now() + RETRY_DELAY < deadline => {
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
-                Err(error) => {
-                    let advice = "; `wharf get --stale` reads this controller's possibly stale data";
-                    return Err(Status::unavailable(format!("{error}{advice}")));
-                }
+                Err(error) => return Err(refuse_read(&error.to_string())),
             }
         }
     }
@@ -156,5 +153,10 @@ impl Core {
 /// Returns the error of a read without a leader.
 #[must_use]
 pub fn no_leader_error() -> Status {
-    Status::unavailable("no leader is known; `wharf get --stale` reads this controller's possibly stale data")
+    refuse_read("no leader is known")
+}
+
+fn refuse_read(reason: &str) -> Status {
+    let advice = "; `wharf get --stale` reads this controller's possibly stale data";
+    wharf_proto::v1::Cause::advise_option(tonic::Code::Unavailable, reason, advice)
 }

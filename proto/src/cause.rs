@@ -5,7 +5,7 @@ use std::fmt::Display;
 use wharf_units::{CommandLine, text::escape_value};
 
 use prost::Message;
-use tonic::{Status, metadata::MetadataValue};
+use tonic::{Code, Status, metadata::MetadataValue};
 
 use crate::v1::{AdvisedCommand, Cause, Refusal};
 
@@ -18,6 +18,13 @@ impl Cause {
     #[must_use]
     pub fn missing(kind: impl Display, name: impl Display) -> Self {
         Cause { missing_kind: kind.to_string(), missing_name: name.to_string(), ..Cause::default() }
+    }
+
+    /// Returns an error whose message ends with `advice` about an option of the command line.
+    #[must_use]
+    pub fn advise_option(code: Code, reason: &str, advice: &str) -> Status {
+        let cause = Cause { option_advice: advice.to_owned(), ..Cause::default() };
+        cause.attach(Status::new(code, format!("{reason}{advice}")))
     }
 
     /// Returns the cause of a failed call. It is empty if the call has none.

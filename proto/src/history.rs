@@ -3,7 +3,7 @@
 //! must agree on these rules. A *mark* is an event in a chart, such as a deployment. Times are in
 //! milliseconds.
 
-use crate::v1::{ReadableStacks, RemovedLog, UsageMark, UsagePoint};
+use crate::v1::{ReadableStacks, RemovedLog, Reservation, UsageHistory, UsageMark, UsagePoint, UsageSeries};
 
 /// Milliseconds of a minute.
 pub const MINUTE: u64 = 60_000;
@@ -87,6 +87,19 @@ impl RemovedLog {
     pub fn list_names(&self) -> [&str; 5] {
         let [service, short_service, stack] = list_names(&self.stack, &self.service);
         [service, &self.task, short_service, stack, &self.task_id]
+    }
+}
+
+impl UsageHistory {
+    /// Returns the series that reach up to the present, each with the amounts that it has used last.
+    pub fn list_recent(&self) -> impl Iterator<Item = (&UsageSeries, Reservation)> {
+        // The last step has just begun, so some nodes may lack it. It serves only if the one before has no
+        // point.
+        let since = self.until.saturating_sub(self.step.saturating_mul(2));
+        self.series.iter().filter_map(move |series| {
+            let point = series.points.iter().find(|point| point.at >= since)?;
+            Some((series, Reservation { nano_cpus: (point.cpus * 1e9) as u64, memory: point.memory }))
+        })
     }
 }
 

@@ -69,6 +69,8 @@ pub const NODE_REMOVED_HEADER: &str = "wharf-node-removed";
 /// Header in which `wharf console` names the registry of its context, so that image names mean the same as in
 /// `wharf apply`.
 pub const CONTEXT_REGISTRY_HEADER: &str = "wharf-context-registry";
+/// Header with which `wharf console` says that it has logged the browser in, and can log it out.
+pub const LOCAL_LOGIN_HEADER: &str = "wharf-local-login";
 /// Header in which a client names the registry to which a controller carries its connection.
 pub const REGISTRY_HEADER: &str = "wharf-registry";
 

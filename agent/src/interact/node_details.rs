@@ -59,6 +59,7 @@ pub(super) async fn describe(
     };
     if request.known_volume_sizes {
         details.volumes = worker.read_volume_sizes().await;
+        details.deleted_volumes = worker.list_deleted_volume_sizes();
         // A standby is a copy of a volume on a second node.
         details.standby_ages = worker.standbys().list_ages();
     }

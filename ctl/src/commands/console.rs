@@ -101,13 +101,13 @@ async fn serve_connection(client: &Client, session: &RefCell<Session>, stream: T
         .await;
 }
 
-/// Answers one request of a browser: forwards it to a controller, logs the browser in, or refuses it.
+/// Answers one request of a browser: forwards it to a controller, logs the browser in or out, or refuses it.
 async fn answer(
     client: &Client,
     session: &RefCell<Session>,
     mut request: Request<Incoming>,
 ) -> Response<Body> {
-    let admission = session.borrow_mut().admit(request.uri(), request.headers());
+    let admission = session.borrow_mut().admit(request.method(), request.uri(), request.headers());
     let accepted = request.headers().get(header::ACCEPT).and_then(|value| value.to_str().ok());
     // A browser that loads a page gets an error as HTML. The scripts of a page get plain text, which they
     // show as a notice.
@@ -117,16 +117,17 @@ async fn answer(
         create_response
     };
     match admission {
-        Admission::Forward(uri) => {
+        Admission::Forward(uri, logout) => {
             *request.uri_mut() = uri;
             // The cookie is only for this command. The controller knows the user from the context's
             // credentials.
             request.headers_mut().remove(header::COOKIE);
+            request.headers_mut().insert(wharf_proto::LOCAL_LOGIN_HEADER, HeaderValue::from_static("true"));
             // With the context's registry, image names mean the same in the console as in `wharf apply`.
             if let Some(registry) = client.registry.as_ref().and_then(|registry| registry.parse().ok()) {
                 request.headers_mut().insert(wharf_proto::CONTEXT_REGISTRY_HEADER, registry);
             }
-            tunnel::forward(client, request).await.unwrap_or_else(|failure| {
+            tunnel::forward(client, request, logout).await.unwrap_or_else(|failure| {
                 let status = if failure.exit_code == UNREACHABLE {
                     StatusCode::BAD_GATEWAY
                 } else {
@@ -145,6 +146,13 @@ async fn answer(
                     response.headers_mut().insert(name, value);
                 }
             }
+            response
+        }
+        Admission::LogOut => {
+            // A whole page as the answer makes the script load the present one again, which is then refused.
+            let mut response = create_page(StatusCode::OK, "This browser is logged out.");
+            // The editor keeps its text in the browser's storage.
+            response.headers_mut().insert("clear-site-data", HeaderValue::from_static("\"storage\""));
             response
         }
         Admission::Refuse => create_error(

@@ -12,6 +12,7 @@ use wharf_image::rootfs::file_copy::{FileHandle, measure_tree};
 
 use super::volume_inventory::list_volumes_with_data;
 use crate::spec::volume_data_dir;
+use crate::volumes::trash::Trash;
 use crate::worker::Worker;
 
 /// Longest wait for a new measurement.
@@ -24,6 +25,8 @@ const PAUSE_FACTOR: u32 = 10;
 #[derive(Default)]
 pub(in crate::worker) struct VolumeSizes {
     known: watch::Sender<BTreeMap<String, u64>>,
+    /// Sizes of the deleted volumes, by id. They never change, so each is measured once.
+    deleted: Mutex<BTreeMap<u64, u64>>,
     /// Earliest start of the next measurement. It is locked during a measurement.
     next_start: Mutex<Option<Instant>>,
 }
@@ -52,14 +55,34 @@ impl VolumeSizes {
             if !with_data.contains(&name) {
                 return Some((name, 0));
             }
-            let directory =
-                FileHandle::open_local(&volume_data_dir(volumes, &name), /* follow */ false).ok()?;
-            Some((name, measure_tree(directory).ok()?.bytes))
+            let size = measure_directory(&volume_data_dir(volumes, &name))?;
+            Some((name, size))
         };
+        self.measure_deleted(volumes);
         self.known.send_replace(names.into_iter().filter_map(measure).collect());
         *next_start = (start.elapsed() > TIMEOUT).then(|| Instant::now() + start.elapsed() * PAUSE_FACTOR);
         Measurement::Finished
     }
+
+    fn measure_deleted(&self, volumes: &Path) {
+        let trash = Trash::of(volumes);
+        let known = self.deleted.lock().clone();
+        let measure =
+            |id: u64| measure_directory(&volume_data_dir(&trash.find(id).ok()??, /* name */ ""));
+        // A size that cannot be read is left out.
+        let kept = trash.list().unwrap_or_default().into_iter().filter(|volume| !volume.is_evicted);
+        let sizes: BTreeMap<u64, u64> = kept
+            .filter_map(|volume| {
+                Some((volume.id, known.get(&volume.id).copied().or_else(|| measure(volume.id))?))
+            })
+            .collect();
+        *self.deleted.lock() = sizes;
+    }
+}
+
+fn measure_directory(path: &Path) -> Option<u64> {
+    let directory = FileHandle::open_local(path, /* follow */ false).ok()?;
+    Some(measure_tree(directory).ok()?.bytes)
 }
 
 impl Worker {
@@ -85,6 +108,11 @@ impl Worker {
     /// Returns a receiver that sees a change when the next measurement ends.
     pub(crate) fn watch_volume_sizes(&self) -> watch::Receiver<BTreeMap<String, u64>> {
         self.volume_sizes.known.subscribe()
+    }
+
+    /// Returns the bytes of each deleted volume as of the last measurement, by its id.
+    pub(crate) fn list_deleted_volume_sizes(&self) -> BTreeMap<u64, u64> {
+        self.volume_sizes.deleted.lock().clone()
     }
 
     /// Returns the result of the last measurement, without starting another.

@@ -10,7 +10,7 @@ use wharf_model as model;
 use wharf_proto::v1;
 use wharf_replicated::{
     access::{Rights, Subject, find_volume_owner},
-    backup::{BackupPlace, find_backup_place, find_backup_policy, has_default_backups},
+    backup::{BackupPlace, find_backup_obstacle, find_backup_place, find_backup_policy, has_default_backups},
     csi::plan_volume,
     directories::{list_companions, list_inner_volumes, list_nested_volumes},
     state::{KnownCopy, State, VolumeUsers},
@@ -32,6 +32,7 @@ impl View for v1::Volume {
             let place = find_backup_place(state, volume);
             let mut converted = v1::Volume {
                 has_backups_only_elsewhere: place == BackupPlace::AllElsewhere,
+                backup_obstacle: find_backup_obstacle(state, &Rights::ADMIN, volume).unwrap_or_default(),
                 companions: list_tied_volumes(state, indexes, volume),
                 used_by: indexes.users.list_services(&volume.name).iter().map(ToString::to_string).collect(),
                 inner_volumes: if is_nested { list_inner_names(state, volume) } else { Vec::new() },
@@ -51,6 +52,11 @@ impl View for v1::Volume {
     }
 
     fn restrict(&mut self, state: &State, rights: &Rights) -> bool {
+        if !rights.is_admin()
+            && let Some(volume) = state.volume(&self.name)
+        {
+            self.backup_obstacle = find_backup_obstacle(state, rights, volume).unwrap_or_default();
+        }
         let subject = Subject::Volume(&self.name);
         if !shows_values(state, rights, subject)
             && let Some(spec) = &mut self.spec

@@ -21,7 +21,7 @@ use crate::{
     core::{Core, propose::WriteError},
 };
 use wharf_identity::{Identity, Role, TokenSecret};
-use wharf_model::{AccessKind, AccessValue, AccountKind, ConsoleSession, HolderRole};
+use wharf_model::{AccessKind, AccessValue, AccountKind, ConsoleSession, HolderRole, ids::Timestamp};
 use wharf_proto::{missing_error, v1::ConsoleLink};
 use wharf_replicated::{
     access::Action,
@@ -62,8 +62,13 @@ fn identify_holder(state: &State, session: &ConsoleSession, address: SocketAddr)
 
 /// Logs a browser in as the account with this id. Returns the secret for its cookie.
 pub(super) async fn open_for_account(core: &Core, id: &str) -> Result<String, Status> {
-    let (secret, session) =
-        create_session(&core.published.state(), HolderRole::User, id, /* is_link */ false)?;
+    let (secret, session) = create_session(
+        &core.published.state(),
+        HolderRole::User,
+        id,
+        /* is_link */ false,
+        clock::now(),
+    )?;
     core.proposer.propose(/* request */ None, Command::OpenConsoleSession { session, link: None }).await?;
     Ok(secret)
 }
@@ -87,7 +92,8 @@ async fn exchange_link(core: &Core, hash: String, address: SocketAddr) -> Result
     let link =
         state.console_session(&hash, clock::now()).filter(|link| link.is_link).ok_or_else(refuse_link)?;
     let (_, actor) = identify_holder(&state, link, address).ok_or_else(refuse_link)?;
-    let (secret, session) = create_session(&state, link.role, &link.holder, /* is_link */ false)?;
+    let (secret, session) =
+        create_session(&state, link.role, &link.holder, /* is_link */ false, clock::now())?;
     match core
         .proposer
         .propose(/* request */ None, Command::OpenConsoleSession { session, link: Some(hash) })
@@ -129,7 +135,7 @@ pub(super) async fn create_link(call: &Call, identity: &Identity, user: &str) ->
             _ => return Err(missing_error("user", user)),
         }
     };
-    let (secret, session) = create_session(&state, role, &holder, /* is_link */ true)?;
+    let (secret, session) = create_session(&state, role, &holder, /* is_link */ true, clock::now())?;
     let command = Command::OpenConsoleSession { session, link: None };
     let entry = Some(Box::new(call.attribute(entry)));
     call.proposer.propose_audited(/* request */ None, command, entry).await?;
@@ -146,10 +152,11 @@ fn create_session(
     role: HolderRole,
     holder: &str,
     is_link: bool,
+    now: Timestamp,
 ) -> Result<(String, ConsoleSession), Status> {
     let secret = generate_secret()?;
     let lifetime_seconds = if is_link { LINK_SECONDS } else { SESSION_SECONDS };
-    let latest_end = clock::now().plus(Duration::from_secs(lifetime_seconds));
+    let latest_end = now.plus(Duration::from_secs(lifetime_seconds));
     // The account's present expiry is copied: another login of the same person renews the account, but must
     // not renew this session.
     let account_end = match state.account(holder) {
@@ -160,4 +167,20 @@ fn create_session(
     let session =
         ConsoleSession { hash: hash_secret(&secret), role, holder: holder.to_owned(), expires, is_link };
     Ok((secret, session))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_login_ends_after_12_hours_and_a_link_after_10_minutes() {
+        let start = Timestamp(1_000_000);
+        for (is_link, minutes) in [(false, 12 * 60), (true, 10)] {
+            let (_, session) =
+                create_session(&State::default(), HolderRole::Admin, "admin", is_link, start).unwrap();
+            let end = start.plus_millis(minutes * 60_000);
+            assert!(session.is_valid_at(Timestamp(end.0 - 1)) && !session.is_valid_at(end), "{session:?}");
+        }
+    }
 }

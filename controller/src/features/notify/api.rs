@@ -183,7 +183,8 @@ async fn send_test(call: &Call, spec: &TargetSpec, advice: &str) -> Result<(), S
         Ok(Err(failure)) => failure.reason,
         Err(_) => "the server does not answer in time".to_owned(),
     };
-    Err(Status::failed_precondition(format!("the test of {} has failed: {reason}{advice}", spec.name)))
+    let failure = format!("the test of {} has failed: {reason}", spec.name);
+    Err(v1::Cause::advise_option(tonic::Code::FailedPrecondition, &failure, advice))
 }
 
 fn convert_target(state: &State, target: &NotifyTarget) -> v1::Target {

@@ -114,6 +114,8 @@ pub(super) fn examine_service(
                 explain_unplaced(problem, state, &obstacle, now);
                 mentions_backup_age =
                     matches!(obstacle, Obstacle::StrandedVolume(_) | Obstacle::PinnedToAbsentNode(_));
+            } else {
+                wharf_diagnosis::explain_demands(problem, state, service);
             }
         }
         Some(problem) if problem.kind() == Some(Kind::UpdateRolledBack) => {

@@ -150,3 +150,4 @@ find("findings").addEventListener("click", (event) => {
   coloured.children[line - 1]?.scrollIntoView({ block: "center" });
 });
 showLines();
+loadParts();

@@ -57,6 +57,7 @@ pub(crate) fn execute<'a>(
     match action {
         "find" => Box::pin(async move { search(visitor, name).await.map(Reply::Show) }),
         "check" => Box::pin(compose::check(visitor, form)),
+        "compare-file" => Box::pin(compose::compare(visitor, name, registry)),
         "plan" => Box::pin(compose::plan(visitor, form, registry)),
         "apply" => Box::pin(compose::apply(visitor, form, registry)),
         "stop" => Box::pin(stacks::switch(visitor, name, STOP)),

@@ -97,6 +97,11 @@ impl Visitor {
     }
 }
 
+/// Returns the message of an error without its advice about an option of the command line.
+pub(crate) fn describe_error(status: &Status) -> String {
+    status.message().replacen(&v1::Cause::read(status).option_advice, "", 1)
+}
+
 /// Returns the time in milliseconds since the Unix epoch.
 pub(crate) fn read_clock() -> u64 {
     u64::try_from(UNIX_EPOCH.elapsed().unwrap_or_default().as_millis()).unwrap_or(u64::MAX)

@@ -3,6 +3,7 @@
 //! * `check` parses the text while the user types, and shows errors and warnings ("findings").
 //! * `plan` also decrypts secrets and pins images, and shows what would change.
 //! * `apply` does the same again, and applies the result only if it is what the user has seen in the plan.
+//! * `compare` plans the stored files, to say whether they are behind the cluster.
 //! * `file` takes the same steps for a Compose file in a gRPC call.
 //!
 //! The server keeps no state between these requests. The form carries what is needed:
@@ -36,7 +37,7 @@ use crate::{
     api::{Result, Visitor},
     html::render_notice,
     pages::{
-        deploy::{render_findings, render_plan},
+        deploy::{render_drift, render_findings, render_plan},
         source::find_source,
     },
     route::{Fields, link},
@@ -63,6 +64,23 @@ pub(crate) async fn plan(visitor: &Visitor, form: &Fields, registry: Option<&str
         Some(planned) => show_plan(&draft.findings, &planned),
         None => render_errors(&draft.findings),
     }))
+}
+
+/// Shows whether the stored files of a stack, as they are, would change it.
+pub(crate) async fn compare(visitor: &Visitor, stack: &str, registry: Option<&str>) -> Result<Reply> {
+    let client = visitor.client();
+    let stored = client.read_project(stack).await?;
+    let stored = stored.ok_or_else(|| Status::not_found(format!("stack {stack} has no stored files")))?;
+    let path = stored.compose_files().first().cloned().unwrap_or_default();
+    let text = project::read_text(&stored, &path).unwrap_or_default();
+    let form = Fields::from_pairs(&[("stack", stack), ("path", &path), ("file", &text)]);
+    let edit = Edit { form: form.encode(), project: Some(stored.into()), ..Edit::default() };
+    let mut draft = parse(visitor, &edit).await?;
+    complete(&client, edit, &mut draft, registry).await?;
+    let planned = request_plan(visitor, &form, &mut draft).await?;
+    let error = draft.findings.iter().find(|finding| finding.is_error);
+    let reason = error.map_or("", |finding| finding.message.as_str());
+    Ok(Reply::Show(render_drift(planned.as_ref().map(|planned| &planned.plan).ok_or(reason))))
 }
 
 /// Applies the plan that the user has seen. If its result could be different now, shows the new plan

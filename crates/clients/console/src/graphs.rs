@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use tokio::{sync::watch, time::timeout};
 use wharf_client::MAX_MESSAGE_BYTES;
 use wharf_proto::{
-    history::{DAY, HOUR},
+    history::{DAY, HOUR, MINUTE},
     v1::{
         Kind, NodeUse, NodeUseRequest, UsageHistory, UsagePoint, UsageRequest,
         history_api_client::HistoryApiClient,
@@ -42,9 +42,10 @@ const MAX_AGE: Duration = Duration::from_secs(60);
 /// Largest number of histories in the cache.
 const MAX_CACHED: usize = 128;
 
-/// Largest number of points per route that `load_traffic` asks for. It only adds them up, so a few are
-/// enough.
-const TRAFFIC_POINTS: u32 = 13;
+/// Largest number of points in each series of a summary of all objects, for which a few are enough.
+const SUMMARY_POINTS: u32 = 13;
+/// Period from which the last usage of replicas is taken.
+const RECENT_PERIOD: u64 = 5 * MINUTE;
 
 /// Histories that pages have requested recently, in the order in which their reads began. A request removes
 /// those older than `MAX_AGE`, whether or not their page is still open.
@@ -71,7 +72,7 @@ pub(crate) struct Limits {
 }
 
 /// Result of a read; `None` until the nodes have answered.
-type Answer = Option<Arc<Result<UsageHistory>>>;
+pub(crate) type Answer = Option<Arc<Result<UsageHistory>>>;
 
 /// Key of the cache: all that a history depends on, besides the current time.
 #[derive(Clone, PartialEq)]
@@ -84,6 +85,7 @@ struct Selection {
     marked_service: Option<String>,
     /// Length of the shown period.
     millis: u64,
+    by_replica: bool,
 }
 
 struct CachedGraphs {
@@ -107,6 +109,7 @@ pub(crate) async fn load(visitor: &Visitor, query: &Fields, subject: Subject<'_>
         name: Some(name.to_owned()),
         marked_service,
         millis,
+        by_replica: false,
     };
     let graphs = match wait_for_history(visitor, selection).await.as_deref() {
         Some(Ok(history)) => chart::render_history(kind, history, limits),
@@ -136,7 +139,14 @@ pub(crate) async fn load(visitor: &Visitor, query: &Fields, subject: Subject<'_>
 /// history is not read yet, has failed or is incomplete.
 pub(crate) async fn load_traffic(visitor: &Visitor) -> Option<BTreeMap<String, UsagePoint>> {
     let rights = visitor.rights.clone();
-    let selection = Selection { rights, kind: Kind::Route, name: None, marked_service: None, millis: HOUR };
+    let selection = Selection {
+        rights,
+        kind: Kind::Route,
+        name: None,
+        marked_service: None,
+        millis: HOUR,
+        by_replica: false,
+    };
     let answer = wait_for_history(visitor, selection).await;
     let history = answer.as_deref()?.as_ref().ok().filter(|history| !history.truncated)?;
     let mut sums = BTreeMap::<String, UsagePoint>::new();
@@ -147,6 +157,19 @@ pub(crate) async fn load_traffic(visitor: &Visitor) -> Option<BTreeMap<String, U
         }
     }
     Some(sums)
+}
+
+/// Returns the last minutes of each replica of a stack or a service, or without `name` of all.
+pub(crate) async fn load_replicas(visitor: &Visitor, name: Option<&str>) -> Answer {
+    let selection = Selection {
+        rights: visitor.rights.clone(),
+        kind: Kind::Service,
+        name: name.map(str::to_owned),
+        marked_service: None,
+        millis: RECENT_PERIOD,
+        by_replica: true,
+    };
+    wait_for_history(visitor, selection).await
 }
 
 /// Returns the cached history. If there is none yet, the call that starts the read waits briefly for it.
@@ -202,8 +225,9 @@ async fn read_history(visitor: &Visitor, selection: &Selection) -> Result<UsageH
         kind: kind.into(),
         names: Vec::from_iter(name.map(str::to_owned)),
         // 0 asks for as many points as possible.
-        points: if name.is_some() { 0 } else { TRAFFIC_POINTS },
+        points: if name.is_some() { 0 } else { SUMMARY_POINTS },
         since: now.saturating_sub(selection.millis),
+        by_replica: selection.by_replica,
         ..UsageRequest::default()
     };
     let mut history = api.read_usage(select(selection.kind, selection.name.as_deref())).await?.into_inner();

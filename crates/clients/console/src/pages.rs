@@ -19,6 +19,7 @@ mod stack;
 pub(crate) mod stack_frame;
 mod start;
 mod stores;
+mod tasks;
 pub(crate) mod updates;
 pub(crate) mod volume;
 
@@ -32,7 +33,7 @@ use wharf_proto::{
 use wharf_units::text::clean_message;
 
 use crate::{
-    api::{Result, Visitor},
+    api::{Result, Visitor, describe_error},
     route::Route,
 };
 
@@ -80,7 +81,7 @@ impl View {
         let content = html! {
             div .card .empty {
                 h1 { (title) }
-                p .reason { (clean_message(status.message())) }
+                p .reason { (clean_message(&describe_error(status))) }
                 a .button href="./" { "Go to the overview" }
             }
         };
@@ -109,6 +110,7 @@ pub(crate) fn load<'a>(visitor: &'a Visitor, route: &'a Route) -> BoxFuture<'a, 
         "logs" => Box::pin(logs::load(visitor, query)),
         "shell" => Box::pin(shell::load(visitor, query.get("task"))),
         "deploy" => Box::pin(deploy::load(visitor, query)),
+        "tasks" => Box::pin(tasks::load(visitor, filter)),
         "nodes" => Box::pin(nodes::load_list(visitor, filter)),
         "node" => Box::pin(nodes::load(visitor, query)),
         "volume" => Box::pin(volume::load(visitor, name)),

@@ -15,6 +15,10 @@ impl Fields {
         Fields(form_urlencoded::parse(text).into_owned().collect())
     }
 
+    pub(crate) fn from_pairs(pairs: &[(&str, &str)]) -> Self {
+        Fields(pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect())
+    }
+
     /// Returns the first value, or an empty text.
     pub(crate) fn get(&self, name: &'static str) -> &str {
         self.list(name).next().unwrap_or_default()

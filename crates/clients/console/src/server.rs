@@ -10,7 +10,7 @@ use tonic::{Code, Status, body::Body};
 
 use crate::{
     actions::{self, Reply},
-    api::{Result, Visitor},
+    api::{Result, Visitor, describe_error},
     assets::find_asset,
     html::{layout, render_notice},
     live::{self, logs::LogQuery},
@@ -37,9 +37,10 @@ const SECURITY_HEADERS: [(&str, &str); 5] = [
 
 /// Answers a request.
 pub fn answer(
-    visitor: Visitor,
+    mut visitor: Visitor,
     request: Request<Incoming>,
 ) -> futures::future::BoxFuture<'static, Response<Body>> {
+    visitor.has_session |= request.headers().contains_key(wharf_proto::LOCAL_LOGIN_HEADER);
     // The box keeps the code of all pages out of the crate of the caller.
     Box::pin(async move {
         let route = Route::from_uri(request.uri());
@@ -136,7 +137,7 @@ pub(crate) fn respond_to_action(result: Result<Reply>) -> Response<Body> {
             }
             response
         }
-        Err(status) => create_page(choose_status(&status), render_notice(Err(status.message()))),
+        Err(status) => create_page(choose_status(&status), render_notice(Err(&describe_error(&status)))),
     }
 }
 

@@ -9,6 +9,7 @@ mod defaults;
 mod host_paths;
 mod labels;
 mod node_paths;
+mod obstacles;
 mod older_backups;
 mod origin;
 mod points;
@@ -37,6 +38,7 @@ pub use labels::{
     list_services_to_keep_awake,
 };
 pub use node_paths::{check_backup_permit, check_path_permit, check_scheduled_path, has_other_writer};
+pub use obstacles::find_backup_obstacle;
 pub use origin::{
     StoredBackup, describe_backup_owner, format_backup_owner, list_cluster_names, list_inherited_names,
     list_latest_candidates, parse_backup_owner,

@@ -28,7 +28,7 @@ pub use notices::list_notices;
 pub use plain_traffic::{find_plain_route, find_plain_traffic};
 pub use points::{explain_point, find_long_migration, find_return_problem, is_excused_by_point};
 pub use standbys::{announce_failovers, find_standby_problems};
-pub use unplaced::explain_unplaced;
+pub use unplaced::{explain_demands, explain_unplaced};
 pub use updates::{
     drop_failed_versions, explain_rollback, find_removed_service, offer_way_back, suspect_update,
 };

@@ -5,7 +5,10 @@ use wharf_problems::{NO_BACKUP_NOTICE, advise, advise_constant};
 use wharf_proto::v1::{Notice, Remedy};
 use wharf_replicated::{
     access::{Action, Rights, find_volume_owner},
-    backup::{BackupPlace, SET_REPOSITORY_COMMAND, find_backup_place, find_backup_policy, locate_repository},
+    backup::{
+        BackupPlace, SET_REPOSITORY_COMMAND, find_backup_obstacle, find_backup_place, find_backup_policy,
+        locate_repository,
+    },
     notices,
     state::State,
 };
@@ -69,6 +72,7 @@ fn advise_first_backups(state: &State, rights: &Rights, stack: &str) -> Vec<Reme
         (stack.is_empty() || owner == stack)
             && rights.allows(Action::Deploy, owner)
             && is_ready
+            && find_backup_obstacle(state, rights, volume).is_none()
             && find_backup_policy(state, volume)
                 .is_some_and(|policy| locate_repository(state, &policy, &volume.name).is_some())
             && (volume.backups.last_good.is_none() || find_backup_place(state, volume) != BackupPlace::Here)

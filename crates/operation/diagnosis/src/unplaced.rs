@@ -1,12 +1,19 @@
 //! Advice for the obstacles that keep a task from every node.
 
-use wharf_model::ids::Timestamp;
+use wharf_model::{Service, Slot, ids::Timestamp};
 use wharf_problems::{Work, advise, advise_empty_start, explain_stranded_volume, offer_apply};
-use wharf_proto::{remedies::RemedyKind, v1::Problem};
-use wharf_replicated::state::{NodeAbsence, Obstacle, State};
+use wharf_proto::{
+    display::{format_bytes, format_cpus},
+    remedies::RemedyKind,
+    v1::Problem,
+};
+use wharf_replicated::state::{
+    Candidate, NodeAbsence, Obstacle, Reason, State, check_eligibility, check_placement_rules,
+};
 
 use crate::{
     standbys::explain_takeover,
+    updates::append_sentence,
     volume_copies::{advise_spare_copy, find_missing_data},
 };
 
@@ -78,6 +85,47 @@ pub fn explain_unplaced(problem: &mut Problem, state: &State, obstacle: &Obstacl
                 "Mount the path with :ro, or lower the service's demands so that one node meets them. Then:";
             problem.remedies.push(offer_apply(text));
         }
+    }
+}
+
+/// Adds to the problem of a service without an [`Obstacle`] what its tasks reserve, an inactive node
+/// that is large enough for one, and the advice to ask for less.
+pub fn explain_demands(problem: &mut Problem, state: &State, service: &Service) {
+    let candidate =
+        Candidate { template: &service.spec.template, service: service.id, slot: Slot::Replica(1) };
+    let reserved = candidate.template.resources.reservations;
+    let mut amounts = Vec::new();
+    if reserved.nano_cpus > 0 {
+        amounts.push(format!("{} CPUs", format_cpus(reserved.nano_cpus)));
+    }
+    if reserved.memory > 0 {
+        amounts.push(format!("{} of memory", format_bytes(reserved.memory)));
+    }
+    // Without an eligible node, the amounts are not what keeps the tasks away.
+    let has_eligible_node = state.nodes().any(|node| check_eligibility(state, candidate, node).is_ok());
+    if has_eligible_node && !amounts.is_empty() {
+        append_sentence(problem, &format!("Each task reserves {}.", amounts.join(" and ")));
+    }
+    let data_nodes = state.list_data_nodes(candidate);
+    let inactive = state.nodes().find(|node| {
+        matches!(check_eligibility(state, candidate, node), Err(Reason::Unavailable))
+            && check_placement_rules(candidate, node).is_ok()
+            && (data_nodes.is_empty() || data_nodes.contains(&node.id))
+            && node.description.nano_cpus >= reserved.nano_cpus
+            && node.description.memory >= reserved.memory
+    });
+    if let Some(node) = inactive {
+        let name = node.name.as_str();
+        problem
+            .remedies
+            .push(advise(&format!("To let {name} take tasks again:"), &["node", "activate", name]));
+    }
+    // A standalone container has no file.
+    if has_eligible_node
+        && service.spec.run.is_none()
+        && problem.remedies.iter().all(|remedy| remedy.kind() != RemedyKind::Apply)
+    {
+        problem.remedies.push(offer_apply("To ask for less, change the Compose file, and run:"));
     }
 }
 

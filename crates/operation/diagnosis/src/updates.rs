@@ -126,9 +126,9 @@ fn find_way_back(stack: &Stack, service: &str) -> Option<u64> {
     stack.list_ways_back().next().map(|release| release.number)
 }
 
-/// Removes the advice to return to a version of the service that has failed, whose node is gone, or that
-/// would be a second writer. If the return to another one risks data, its advice gets that condition, and the
-/// confirmation that the command needs.
+/// Removes the advice to return to a version of the service that has failed or never ran, whose node is
+/// gone, or that would be a second writer. If the return to another one risks data, its advice gets that
+/// condition, and the confirmation that the command needs.
 pub fn drop_failed_versions(problem: &mut Problem, state: &State, service: &Service) {
     let Some(stack) = state.stack(&service.name.stack) else { return };
     problem.remedies.retain(|remedy| {
@@ -136,6 +136,7 @@ pub fn drop_failed_versions(problem: &mut Problem, state: &State, service: &Serv
             service.templates.get(&remedy.version).filter(|_| remedy.kind() == RemedyKind::RollBack);
         template.is_none_or(|template| {
             !has_version_failed(stack, &service.name.service, template.created)
+                && !has_never_run(state, stack, service, remedy.version, template.created)
                 && has_place(state, service, &template.spec)
         })
     });
@@ -184,6 +185,15 @@ fn has_place(state: &State, service: &Service, template: &TaskTemplate) -> bool 
     let mut volumes = template.container.volume_names().filter_map(|name| state.volume(name));
     state.nodes().any(|node| check_placement_rules(candidate, node).is_ok())
         && !volumes.any(|volume| state.is_volume_lost(volume))
+}
+
+/// Returns whether no task of a version has started. Its release tells that, because old tasks are forgotten.
+fn has_never_run(state: &State, stack: &Stack, service: &Service, version: u64, created: Timestamp) -> bool {
+    let mut changes = stack.list_changes(&service.name.service);
+    changes.any(|(release, change)| release.created == created && change.progress == Progress::Waiting)
+        && !state
+            .tasks_of(service.id)
+            .any(|task| task.template_version == version && task.status.started.is_some())
 }
 
 /// One command makes a version and its release, so both have the time `created`.

@@ -7,9 +7,10 @@
 
 use std::{io::Write, net::SocketAddr};
 
-use http::{HeaderMap, Uri, header};
+use http::{HeaderMap, Method, Uri, header};
 use subtle::ConstantTimeEq;
 use tempfile::NamedTempFile;
+use tokio_util::sync::CancellationToken;
 
 use crate::browser::open_browser;
 
@@ -24,22 +25,25 @@ pub(super) struct Session {
     code: String,
     /// Beginning of the paths of all pages, without its last slash.
     prefix: String,
-    /// `NAME=SECRET`, which all logged-in browsers send.
-    cookie: String,
+    /// `NAME=SECRET` of each logged-in browser, and the token that its logout cancels.
+    logins: Vec<(String, CancellationToken)>,
     /// Temporary HTML file that redirects to the first link. It is deleted when that link has been used.
     start_page: Option<NamedTempFile>,
 }
 
 /// Decision about a request.
-#[derive(Debug, PartialEq)]
+#[derive(Debug)]
 pub(super) enum Admission {
-    /// The request goes to a controller, with this URI, which lacks the random prefix.
-    Forward(Uri),
+    /// The request goes to a controller, with this URI, which lacks the random prefix. Its WebSocket ends with
+    /// the token.
+    Forward(Uri, CancellationToken),
     /// The request has used up the code.
     LogIn {
         cookie: String,
         location: String,
     },
+    /// The request has ended the login of its browser.
+    LogOut,
     Refuse,
 }
 
@@ -56,13 +60,7 @@ fn is_same(sent: &str, secret: &str) -> bool {
 impl Session {
     pub(super) fn new(address: SocketAddr) -> Self {
         let prefix = format!("/{}", &generate_secret()[..PATH_DIGITS]);
-        Session {
-            address,
-            code: generate_secret(),
-            prefix,
-            cookie: format!("{COOKIE_NAME}={}", generate_secret()),
-            start_page: None,
-        }
+        Session { address, code: generate_secret(), prefix, logins: Vec::new(), start_page: None }
     }
 
     /// Returns the link that logs the next browser in.
@@ -97,23 +95,33 @@ impl Session {
 
     /// Decides about a request. `/login?CODE` with the current code logs the browser in, and replaces the
     /// code. Any other request needs both the random path and the cookie.
-    pub(super) fn admit(&mut self, uri: &Uri, headers: &HeaderMap) -> Admission {
+    pub(super) fn admit(&mut self, method: &Method, uri: &Uri, headers: &HeaderMap) -> Admission {
         if uri.path() == "/login" && is_same(uri.query().unwrap_or_default(), &self.code) {
             self.code = generate_secret();
             self.start_page = None;
+            let secret = format!("{COOKIE_NAME}={}", generate_secret());
             // With `SameSite=Strict`, the login would fail if the user clicks the link in a terminal that is
             // itself a web page. `Lax` is safe, because requests for pages change nothing.
-            let cookie = format!("{}; Path={}/; HttpOnly; SameSite=Lax", self.cookie, self.prefix);
+            let cookie = format!("{secret}; Path={}/; HttpOnly; SameSite=Lax", self.prefix);
+            self.logins.push((secret, CancellationToken::new()));
             return Admission::LogIn { cookie, location: format!("{}/", self.prefix) };
         }
-        let lines =
-            headers.get_all(header::COOKIE).into_iter().map(|line| String::from_utf8_lossy(line.as_bytes()));
-        let has_cookie =
-            lines.into_iter().any(|line| line.split(';').any(|cookie| is_same(cookie.trim(), &self.cookie)));
+        let login = self.logins.iter().position(|(secret, _)| {
+            let mut lines = headers
+                .get_all(header::COOKIE)
+                .into_iter()
+                .map(|line| String::from_utf8_lossy(line.as_bytes()));
+            lines.any(|line| line.split(';').any(|cookie| is_same(cookie.trim(), secret)))
+        });
         let rest = uri.path_and_query().and_then(|target| target.as_str().strip_prefix(&self.prefix));
-        match rest {
-            Some(rest) if has_cookie && rest.starts_with('/') => {
-                rest.parse().map_or(Admission::Refuse, Admission::Forward)
+        match (login, rest) {
+            (Some(index), Some("/logout")) if method == Method::POST => {
+                self.logins.swap_remove(index).1.cancel();
+                Admission::LogOut
+            }
+            (Some(index), Some(rest)) if rest.starts_with('/') => {
+                let logout = self.logins[index].1.clone();
+                rest.parse().map_or(Admission::Refuse, |uri| Admission::Forward(uri, logout))
             }
             _ => Admission::Refuse,
         }
@@ -129,23 +137,27 @@ mod tests {
         let mut session = Session::new(([127, 0, 0, 1], 7481).into());
         let link = session.create_link();
         let mut request = |target: &str, cookie: &str| {
+            let method = if target.ends_with("/logout") { Method::POST } else { Method::GET };
             session.admit(
+                &method,
                 &target.parse().unwrap(),
                 &[(header::COOKIE, cookie.parse().unwrap())].into_iter().collect(),
             )
         };
-        assert_eq!(request("/login?", ""), Admission::Refuse);
+        assert!(matches!(request("/login?", ""), Admission::Refuse));
         let Admission::LogIn { cookie, location } = request(&link, "") else { panic!("the link is refused") };
-        assert_eq!(request(&link, ""), Admission::Refuse);
+        assert!(matches!(request(&link, ""), Admission::Refuse));
         assert!(cookie.contains(&format!("Path={location};")) && !link.contains(location.trim_matches('/')));
         let page = format!("{location}stack?name=shop");
         let cookie = cookie.split(';').next().unwrap();
-        assert_eq!(
-            request(&page, &format!("a=b; {cookie}")),
-            Admission::Forward(Uri::from_static("/stack?name=shop"))
-        );
+        let Admission::Forward(uri, logout) = request(&page, &format!("a=b; {cookie}")) else {
+            panic!("the page is refused")
+        };
+        assert_eq!(uri, Uri::from_static("/stack?name=shop"));
         for (target, cookie) in [(&*page, ""), (&page, &cookie[..cookie.len() - 1]), ("/stack", cookie)] {
-            assert_eq!(request(target, cookie), Admission::Refuse);
+            assert!(matches!(request(target, cookie), Admission::Refuse));
         }
+        assert!(matches!(request(&format!("{location}logout"), cookie), Admission::LogOut));
+        assert!(logout.is_cancelled() && matches!(request(&page, cookie), Admission::Refuse));
     }
 }

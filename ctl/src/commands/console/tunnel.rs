@@ -5,6 +5,7 @@ use http::{Request, Response, StatusCode};
 use hyper::{body::Incoming, client::conn::http1, upgrade};
 use hyper_util::rt::TokioIo;
 use tokio::io::{DuplexStream, copy_bidirectional};
+use tokio_util::sync::CancellationToken;
 use tonic::{Status, body::Body};
 use wharf_proto::v1::console_api_client::ConsoleApiClient;
 
@@ -37,8 +38,13 @@ pub(super) async fn open(client: &Client) -> Result<DuplexStream> {
     client.call_service(call).await
 }
 
-/// Returns the controller's response. If that opens a WebSocket, its bytes are copied in the background.
-pub(super) async fn forward(client: &Client, mut request: Request<Incoming>) -> Result<Response<Body>> {
+/// Returns the controller's response. If that opens a WebSocket, its bytes are copied in the background
+/// until `logout`.
+pub(super) async fn forward(
+    client: &Client,
+    mut request: Request<Incoming>,
+    logout: CancellationToken,
+) -> Result<Response<Body>> {
     let lost = |error| {
         Failure::unreachable(format!("lost the connection to the controller: {error}; load the page again"))
     };
@@ -48,12 +54,12 @@ pub(super) async fn forward(client: &Client, mut request: Request<Incoming>) -> 
     let mut response = sender.send_request(request).await.map_err(lost)?;
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         let controller = upgrade::on(&mut response);
-        tokio::spawn(async move {
+        tokio::spawn(logout.run_until_cancelled_owned(async move {
             if let Ok((browser, controller)) = tokio::try_join!(browser, controller) {
                 // The page notices a broken connection, and reconnects.
                 let _ = copy_bidirectional(&mut TokioIo::new(browser), &mut TokioIo::new(controller)).await;
             }
-        });
+        }));
     }
     Ok(response.map(Body::new))
 }

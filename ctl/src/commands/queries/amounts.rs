@@ -34,13 +34,9 @@ pub(super) async fn add_usage(client: &Client, kind: Kind, objects: &mut [Object
     if history.truncated {
         eprintln!("warning: some used amounts are left out, because there are too many; use: wharf stats");
     }
-    // The last step has just begun, so some nodes may lack it. It serves only if the one before has no point.
-    let since = history.until.saturating_sub(history.step.saturating_mul(2));
-    let used = BTreeMap::from_iter(history.series.iter().filter_map(|series| {
-        let point = series.points.iter().find(|point| point.at >= since)?;
-        let amounts = Reservation { nano_cpus: (point.cpus * 1e9) as u64, memory: point.memory };
+    let used = BTreeMap::from_iter(history.list_recent().map(|(series, amounts)| {
         let name = if kind == Kind::Task { &series.replica } else { &series.name };
-        Some((name.as_str(), amounts))
+        (name.as_str(), amounts)
     }));
     for found in objects {
         match &mut found.object {

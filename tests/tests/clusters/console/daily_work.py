@@ -109,6 +109,7 @@ def edit_project(console):
     console.open("stack?name=site")
     console.follow("Edit")
     expect(page.locator("#file")).to_have_value(SITE)
+    console.shows("#drift", "matches what runs")
     page.fill("#file", SITE + "servces:\n")
     console.shows("#findings", re.compile("Line .*servces"))
     page.fill("#file", SITE)
@@ -141,6 +142,8 @@ def edit_project(console):
         console.shows("#notice", notice)
     console.shows("#versions", re.compile("busybox:1.* → .*busybox:2"))
     expect(page.locator("#versions tr", has_text="current").locator("td").nth(2)).to_have_text("1")
+    console.open("deploy?stack=site")
+    console.shows("#drift", re.compile("differs from what runs.*web"))
 
 
 def back_up_and_restore(console):
@@ -169,6 +172,7 @@ def back_up_and_restore(console):
     console.confirm("Restore")
     console.shows("#work", re.compile("The restore of site_data: complete"))
     console.shows("#snapshots", "before-restore")
+    console.shows("#events", re.compile("restoring.*from a backup"))
     wait_for_output("cat /data/state", "saved")
     console.inspect("volume")
     page.evaluate("post('volume-job', new URLSearchParams({name: 'site_data', job: 'restore-backup', id: 'ffffffff'}))")

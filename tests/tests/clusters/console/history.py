@@ -16,6 +16,12 @@ with sync_playwright() as playwright, Console(launch(playwright), "test") as con
     console.follow("Week", within="#history-graphs")
     console.shows("#history-graphs", "Each step has 60 minutes")
 
+    console.follow("Tasks", within="nav")
+    expect(page.locator("#tasks tr", has_text="shop/web.1").locator("[data-memory]")).to_be_visible(timeout=120_000)
+    used = page.locator("#tasks [data-memory]").evaluate_all("all => all.map(cell => Number(cell.dataset.memory))")
+    assert used == sorted(used, reverse=True), used
+    console.inspect("tasks")
+
     console.open("node?name=a2")
     console.shows("#history-graphs", "Disk space")
     console.shows("#graph-marks", "shop/worker restarted")

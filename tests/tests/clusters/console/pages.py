@@ -299,6 +299,7 @@ def read_lists(console):
     for name, expected in [
         ("Overview", "Memory in use"),
         ("Stacks", re.compile("shop.*:8080")),
+        ("Tasks", "shop/db.1"),
         ("Updates", re.compile("shop/db.*busybox:1.*outdated.*2", re.S)),
         ("Notifications", "There are no targets"),
         ("Volumes", "shop_data"),
@@ -390,7 +391,12 @@ def return_to_release(console):
 def find_problems(console):
     console.open("")
     wharf("apply", "-f", "-", "--yes", "--detach", stdin=BLOG)
-    console.shows("#problems", re.compile("blog/search finds no node.*memory"))
+    console.shows("#problems", re.compile("blog/search finds no node.*Each task reserves .*iB of memory"))
+    wharf("apply", "-f", "-", "--yes", "--detach", stdin=BLOG.replace("9000G", "1000G"))
+    search = "[data-key='no-node:blog/search']"
+    console.shows(search, "Each task reserves 1000GiB")
+    expect(console.page.locator(search).get_by_role("link", name="Edit")).to_be_visible()
+    expect(console.page.locator(search)).not_to_contain_text("Return to version")
     console.shows("#problems", re.compile("blog/worker has failed.*code 3"))
     console.shows("#problems", re.compile("2 services are failing.*blog/mailer has failed", re.S))
     request_fault("cut the power of a2")
@@ -431,6 +437,17 @@ def manage_notifications(console):
         console.inspect("targets")
         console.confirm("Remove")
         console.shows("#targets", "There are no targets")
+    # The server has ended, so the test fails.
+    page.get_by_label("Name", exact=True).fill("later")
+    page.get_by_label("URL", exact=True).fill(f"generic+http://{address}/hook")
+    console.press("Test and add")
+    console.shows("#notice", 'tick "Skip the test"')
+    expect(page.locator("#notice")).not_to_contain_text("--no-test")
+    page.get_by_label("Skip the test").check()
+    console.press("Test and add")
+    console.shows("#targets tbody", "later")
+    console.confirm("Remove")
+    console.shows("#targets", "There are no targets")
     console.confirm("End")
     console.shows("#silences", "Nothing is silenced")
     page.get_by_text("Add a silence").click()
@@ -454,9 +471,9 @@ def check_viewer(browser):
         expect(page.get_by_role("link", name="Shell")).to_have_count(0)
         console.inspect("viewer")
         tabs = [f"stack?name=shop&tab={tab}" for tab in ("services", "releases", "data", "events", "settings")]
-        for address in (*tabs, "volume?name=shop_data", "secrets", "jobs", "routes", "notifications"):
+        for address in (*tabs, "volume?name=shop_data", "secrets", "jobs", "routes", "tasks", "notifications"):
             response = console.window.request.get(console.base + address)
-            text = response.text()
+            text = response.text().replace('method="post" action="logout"', "")
             assert response.ok, (address, response.status)
             assert 'method="post"' not in text and "nightly" not in text and "blog" not in text, address
         page.evaluate("post('find', new URLSearchParams({name: 'o'}))")
@@ -484,6 +501,17 @@ def check_viewer(browser):
         console.inspect("removed")
 
 
+def log_out(browser):
+    """A logout ends the other pages of its browser, too."""
+    with Console(browser, "test") as console:
+        other = console.window.new_page()
+        other.goto(console.base + "logs?of=shop/db")
+        expect(other.locator("#lines")).to_contain_text("ready for connections")
+        console.press("Log out")
+        for page in (console.page, other):
+            expect(page.locator("body")).to_contain_text("not logged in")
+
+
 def lose_controllers(browser):
     """Open pages continue at another controller, and say when most are lost."""
     with Console(browser, "test") as console:
@@ -508,6 +536,7 @@ def lose_controllers(browser):
         request_fault("kill c2")
         expect(page.locator("#connection")).to_contain_text("outdated", timeout=5000)
         console.shows("main", "The cluster has no leader")
+        assert "--stale" not in console.window.request.get(console.base + "stacks").text()
         page.wait_for_load_state()
         console.process.kill()
         console.shows("#connection", "No connection")
@@ -524,6 +553,7 @@ def main():
                 print(time.strftime("%T"), step.__name__)
                 step(console)
         check_viewer(browser)
+        log_out(browser)
         lose_controllers(browser)
 
 

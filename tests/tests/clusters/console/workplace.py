@@ -89,6 +89,10 @@ def set_up_backups(console):
     console.shows("#unsaved", re.compile("no backup of the cluster's state.*blog_data"))
     expect(page.locator("#unsaved")).not_to_contain_text("--help")
     console.inspect("unsaved")
+    console.open("volume?name=blog_data")
+    console.shows("#backups", "the cluster has no repository")
+    expect(page.get_by_role("button", name="Back up now")).to_have_count(0)
+    console.open("")
     console.follow("Set up backups")
     console.inspect("repository-s3")
     page.get_by_label("SFTP").check()
@@ -111,6 +115,13 @@ def set_up_backups(console):
     console.inspect("repository")
     console.confirm("Turn off nightly backups")
     console.shows("#facts", "only where a Compose file")
+    assert "Back up now" in console.window.request.get(console.base + "volume?name=blog_data").text()
+    wharf("user", "add", "bea", "--role", "deploy:blog", "--context-file", f"{DIRECTORY}/bea.json")
+    wharf("context", "add", f"{DIRECTORY}/bea.json", "--name", "bea")
+    with Console(console.window.browser, "bea") as other:
+        other.open("volume?name=blog_data")
+        other.shows("#backups", re.compile("you cannot make one.*may not use", re.S))
+        expect(other.page.get_by_role("button", name="Back up now")).to_have_count(0)
     console.confirm("Turn on nightly backups")
     console.shows("#facts", "each night")
     # The client derives the same key, or it could not restore the cluster.
@@ -220,6 +231,7 @@ def undelete_under_another_name(console):
     wharf("volume", "rm", "blog_data", "--yes")
     wait_until("the volume is deleted", lambda: "blog_data" in wharf("volume", "ls", "--deleted"))
     console.open("volumes")
+    expect(console.page.locator("#deleted [data-value]")).to_be_visible(timeout=30_000)
     console.page.get_by_label("New name of blog_data").fill("blog_old")
     console.inspect("undelete")
     with console.page.expect_navigation():

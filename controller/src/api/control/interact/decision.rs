@@ -140,6 +140,9 @@ pub(super) fn restrict_frame(
         };
         details.volumes.retain(|name, _| visibility::is_visible(&state, rights, Subject::Volume(name)));
         details.standby_ages.retain(|name, _| visibility::is_visible(&state, rights, Subject::Volume(name)));
+        let reachable = state.list_reachable_deleted_volumes(rights, call.actor.account.as_deref());
+        let reachable = Vec::from_iter(reachable.map(|record| record.id));
+        details.deleted_volumes.retain(|id, _| reachable.contains(id));
         details.tasks.retain(|id, _| is_visible(id));
         details.addresses.retain(|id, _| is_visible(id));
     }

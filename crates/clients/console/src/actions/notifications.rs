@@ -4,12 +4,12 @@ use tonic::{Code, Status};
 use wharf_client::request_id;
 use wharf_proto::{
     history::HOUR,
-    v1::{AddTargetRequest, SetSilenceRequest, TargetRequest},
+    v1::{AddTargetRequest, Cause, SetSilenceRequest, TargetRequest},
 };
 
 use super::{Reply, describe_unknown_stacks, parse_number};
 use crate::{
-    api::{Result, Visitor},
+    api::{Result, Visitor, describe_error},
     html::{count, render_notice},
     route::Fields,
 };
@@ -39,11 +39,13 @@ pub(super) async fn set_silence(visitor: &Visitor, form: &Fields) -> Result<Repl
 
 pub(super) async fn add_target(visitor: &Visitor, form: &Fields) -> Result<Reply> {
     let name = form.get("name").trim();
+    let skip_test = !form.get("skip-test").is_empty();
     let request = AddTargetRequest {
         request_id: request_id(),
         name: name.to_owned(),
         url: form.get("url").trim().to_owned(),
         critical_only: form.get("severity") == "critical",
+        skip_test,
         ..AddTargetRequest::default()
     };
     visitor.notify_api().add_target(request).await.map_err(|status| match status.code() {
@@ -51,9 +53,16 @@ pub(super) async fn add_target(visitor: &Visitor, form: &Fields) -> Result<Reply
         Code::Aborted => {
             Status::already_exists(format!("there is already a target {name}; choose another name"))
         }
+        _ if !Cause::read(&status).option_advice.is_empty() && status.code() == Code::FailedPrecondition => {
+            Status::failed_precondition(format!(
+                "{}; the target was not stored. To store it anyway, tick \"Skip the test\"",
+                describe_error(&status)
+            ))
+        }
         _ => status,
     })?;
-    Ok(Reply::done(&format!("Target {name} is stored, and has accepted a test message.")))
+    let test = if skip_test { "" } else { ", and has accepted a test message" };
+    Ok(Reply::done(&format!("Target {name} is stored{test}.")))
 }
 
 pub(super) async fn test_target(visitor: &Visitor, name: &str) -> Result<Reply> {

@@ -12,9 +12,10 @@ use crate::{api::Visitor, assets::link_asset, pages::View};
 type Section = (&'static str, &'static str, Action, &'static str);
 
 /// Entries before the generic list pages of [`PAGES`].
-const FIRST_SECTIONS: [Section; 9] = [
+const FIRST_SECTIONS: [Section; 10] = [
     ("./", "Overview", Action::Read, "M2 9h3l2-5 3 9 2-4h4"),
     ("stacks", "Stacks", Action::Read, "M9 2l7 3.5L9 9 2 5.5zM2 9l7 3.5L16 9M2 12.5L9 16l7-3.5"),
+    ("tasks", "Tasks", Action::Read, "M3 4h12M3 9h8M3 14h4"),
     ("routes", "Routes", Action::Read, "M2 9a7 7 0 1014 0A7 7 0 002 9h14M9 2c-4 4-4 10 0 14 4-4 4-10 0-14"),
     ("jobs", "Jobs and backups", Action::Read, "M2 9a7 7 0 1014 0A7 7 0 002 9M9 5v4l3 2"),
     ("updates", "Updates", Action::Read, "M2 9a7 7 0 1014 0A7 7 0 002 9M9 12.5v-7M6 8.5l3-3 3 3"),

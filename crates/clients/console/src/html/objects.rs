@@ -19,10 +19,10 @@ use super::{
         Table, cells,
     },
 };
-use crate::{
-    live::usage::{render_placeholder, render_unmeasured},
-    route::link,
-};
+use crate::{live::usage::Readings, route::link};
+
+/// Largest number of tasks in a table.
+const MAX_TASKS: usize = 200;
 
 pub(crate) fn link_service(name: &str) -> Markup {
     html! { a href=(link("service", "name", name)) { (name) } }
@@ -85,7 +85,7 @@ fn render_task_state(task: &Task) -> Markup {
     }
 }
 
-pub(crate) fn render_tasks(tasks: &[Task], rights: &Rights) -> Markup {
+pub(crate) fn render_tasks(tasks: &[Task], readings: &Readings, rights: &Rights) -> Markup {
     let columns = &[
         Main("Task"),
         Main("State"),
@@ -97,7 +97,8 @@ pub(crate) fn render_tasks(tasks: &[Task], rights: &Rights) -> Markup {
         Actions,
     ];
     let table = Table { name: "tasks", columns, empty: "There are no tasks.", command: "wharf get tasks" };
-    let rows = table.render_first(200, tasks, |task| {
+    let shown = readings.select_shown(tasks, MAX_TASKS);
+    let rows = shown.into_iter().map(|task| {
         let state =
             html! { (render_task_state(task)) @if !task.message.is_empty() { small { (clean_output(&task.message)) } } };
         // Only the task of a standalone container has `container`. Its permissions depend on its labels,
@@ -119,14 +120,14 @@ pub(crate) fn render_tasks(tasks: &[Task], rights: &Rights) -> Markup {
                 state,
                 link_node(&task.node),
                 task.template,
-                render_placeholder(task),
+                readings.render(task),
                 task.restarts,
                 render_age(task.since),
                 actions
             ],
         )
     });
-    html! { (rows) (render_unmeasured(tasks)) }
+    html! { (table.render_rows(&Vec::from_iter(rows), tasks.len())) (readings.render_gaps()) }
 }
 
 pub(crate) fn render_ended_tasks(tasks: &[Task]) -> Markup {
@@ -175,7 +176,7 @@ mod tests {
         let has_shell = |node_state: &str| {
             let task =
                 Task { state: "running".to_owned(), node_state: node_state.to_owned(), ..Task::default() };
-            render_tasks(&[task], &Rights::ADMIN).into_string().contains("Shell")
+            render_tasks(&[task], &Readings::default(), &Rights::ADMIN).into_string().contains("Shell")
         };
         assert!(has_shell("ready") && !has_shell("down"));
     }

@@ -137,7 +137,8 @@ impl Table<'_> {
         text.to_lowercase()
     }
 
-    fn render_rows(&self, rows: &[Row], total: usize) -> Markup {
+    /// Renders rows that the caller has selected from `total` ones.
+    pub(crate) fn render_rows(&self, rows: &[Row], total: usize) -> Markup {
         html! {
             @if rows.is_empty() {
                 p .card .empty { (self.empty) }

@@ -62,50 +62,68 @@ impl Callbacks for QueryReplies {
     }
 }
 
-pub(super) struct Terminal(Parser<QueryReplies>);
+pub(super) struct Terminal {
+    parser: Parser<QueryReplies>,
+    /// Rendered lines that have left the screen, and that the browser does not have yet.
+    scrolled: Vec<Markup>,
+}
 
 impl Terminal {
     pub(super) fn new(size: Size) -> Self {
-        Terminal(Parser::new_with_callbacks(
-            size.rows,
-            size.columns,
-            MAX_SCROLLED_LINES,
-            QueryReplies::default(),
-        ))
+        let parser =
+            Parser::new_with_callbacks(size.rows, size.columns, MAX_SCROLLED_LINES, QueryReplies::default());
+        Terminal { parser, scrolled: Vec::new() }
     }
 
     pub(super) fn resize(&mut self, size: Size) {
         // Shrinking would cut off the last rows, which have the prompt. So scroll up (`S`) and move the
         // cursor up (`A`) first, and lose the first rows instead.
-        let lost = (self.0.screen().cursor_position().0 + 1).saturating_sub(size.rows.get());
-        if lost > 0 && !self.0.screen().alternate_screen() {
-            self.0.process(format!("\x1b[{lost}S\x1b[{lost}A").as_bytes());
+        let screen = self.parser.screen();
+        let cursor_row = screen.cursor_position().0;
+        // It would also cut off the ends of long rows, so these leave too. The browser wraps them.
+        let is_long = |row: &u16| {
+            let mut cut =
+                (size.columns.get()..screen.size().1.get()).filter_map(|column| screen.cell(*row, column));
+            cut.any(|cell| cell.has_contents() || cell.is_wide_continuation())
+        };
+        let long_rows = (0..cursor_row).rev().find(is_long).map_or(0, |row| row + 1);
+        let lost = (cursor_row + 1).saturating_sub(size.rows.get()).max(long_rows);
+        if lost > 0 && !screen.alternate_screen() {
+            self.parser.process(format!("\x1b[{lost}S\x1b[{lost}A").as_bytes());
         }
-        self.0.set_size(size.rows, size.columns);
+        self.collect_scrolled_lines();
+        self.parser.set_size(size.rows, size.columns);
+    }
+
+    /// Renders the lines that have left the screen, at its present width.
+    fn collect_scrolled_lines(&mut self) {
+        let screen = self.parser.screen_mut();
+        // Scroll the view back so that each of these lines becomes row 0 in turn, the oldest first.
+        for distance in (1..=screen.scrollback_len()).rev() {
+            screen.set_scrollback(distance);
+            self.scrolled.push(render_row(screen, 0, /* cursor */ None));
+        }
+        screen.clear_scrollback();
+        self.scrolled.drain(..self.scrolled.len().saturating_sub(MAX_SCROLLED_LINES));
     }
 
     /// Interprets output, and returns the answers for the program.
     pub(super) fn write(&mut self, output: &[u8]) -> String {
-        self.0.process(output);
-        std::mem::take(&mut self.0.callbacks_mut().0)
+        self.parser.process(output);
+        std::mem::take(&mut self.parser.callbacks_mut().0)
     }
 
     /// Returns the number of lines that have left the screen since the last picture.
     pub(super) fn count_scrolled_lines(&self) -> u32 {
-        u32::try_from(self.0.screen().scrollback_len()).unwrap_or(u32::MAX)
+        u32::try_from(self.parser.screen().scrollback_len()).unwrap_or(u32::MAX)
     }
 
     /// Renders the screen, and the lines that have left it since the last call. The browser keeps these
     /// lines.
     pub(super) fn render(&mut self) -> Markup {
-        let screen = self.0.screen_mut();
-        let mut scrolled = Vec::new();
-        // Scroll the view back so that each of these lines becomes row 0 in turn, the oldest first.
-        for distance in (1..=screen.scrollback_len()).rev() {
-            screen.set_scrollback(distance);
-            scrolled.push(render_row(screen, 0, /* cursor */ None));
-        }
-        screen.clear_scrollback();
+        self.collect_scrolled_lines();
+        let scrolled = std::mem::take(&mut self.scrolled);
+        let screen = self.parser.screen();
         let (rows, columns) = screen.size();
         let (cursor_row, cursor_column) = screen.cursor_position();
         let find_cursor = |row| {
@@ -251,6 +269,17 @@ mod tests {
                 && html.contains(r#"<div>$<span class="cursor">"#),
             "{html}"
         );
+    }
+
+    #[test]
+    fn a_narrower_screen_keeps_whole_lines() {
+        let mut terminal = create_terminal();
+        terminal.write(b"0123456789abcdef\r\nshort\r\n$");
+        terminal.resize(Size::parse("4 8").unwrap());
+        let html = terminal.render().into_string();
+        let (history, screen) = html.split_once(r#"id="screen""#).unwrap();
+        assert!(history.contains("<div>0123456789abcdef</div>"), "{html}");
+        assert!(screen.contains(r#"<div>short</div><div>$<span class="cursor">"#), "{html}");
     }
 
     #[test]

@@ -27,7 +27,7 @@ use crate::{
         recent::MAX_CHECKED_BYTES,
     },
     html::{
-        Tone, count, render_heading, render_state,
+        Tone, count, render_heading, render_loader, render_state,
         table::{Column::Main, Table, cells},
     },
     route::{Fields, link},
@@ -80,9 +80,7 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
     let title = if stack.is_empty() { "Deploy".to_owned() } else { format!("Edit {stack}") };
     let summary = match (stack, &project) {
         ("", _) => "Paste or open a Compose file.",
-        (_, Some(_)) => {
-            "This is the file as it was last applied. It lacks later changes, such as scaling or another image."
-        }
+        (_, Some(_)) => "This is the file as it was last applied.",
         (_, None) => {
             "The cluster has no file of this stack. Docker's clients and older ones store none. Paste or open it."
         }
@@ -94,6 +92,7 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
         @if stack.is_empty() {
             p .muted { "To deploy each push instead: " a href="new-source" { "Deploy from Git" } }
         }
+        @if project.is_some() { (render_loader("compare-file", stack, /* version */ "")) div #drift {} }
         @if git_source.is_some() {
             div .card .problem .warning {
                 p {
@@ -221,6 +220,31 @@ fn open_project(project: &StoredProject, stack: &str, file: &str) -> Result<Edit
             || path.ends_with(".yaml")
             || path.ends_with(".yml"),
     })
+}
+
+/// Renders how the stored files differ from the cluster. `plan` is what they would change, or the reason why
+/// that is unknown.
+pub(crate) fn render_drift(plan: std::result::Result<&PlanStackResponse, &str>) -> Markup {
+    html! {
+        div #drift {
+            @match plan {
+                Ok(plan) if has_changes(plan) => {
+                    @let services = plan.changes.iter().filter(|change| change.action != "unchanged");
+                    @let names = services.map(|change| change.service.as_str());
+                    @let names = names.chain(plan.objects.iter().map(|object| object.name.as_str()));
+                    div .card .problem .warning {
+                        p {
+                            "This file differs from what runs, as after scaling or a new image. "
+                            "Even without an edit, applying it changes: "
+                            strong { (Vec::from_iter(names).join(", ")) }
+                        }
+                    }
+                }
+                Ok(_) => { p .muted { "The stored file matches what runs." } }
+                Err(reason) => { p .muted { "The stored file cannot be compared with what runs: " (reason) } }
+            }
+        }
+    }
 }
 
 pub(crate) fn render_findings(findings: &[Finding]) -> Markup {

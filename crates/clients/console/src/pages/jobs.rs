@@ -37,7 +37,8 @@ pub(super) async fn load(visitor: &Visitor, filter: &str) -> Result<View> {
     // Jobs with problems come first. `Bad` and `Warning` are less than `Busy`, and `min` makes all other
     // tones equal, so those jobs keep their order.
     jobs.sort_by_key(|job| judge_service(job, &problems).0.min(Tone::Busy));
-    volumes.retain(|volume| volume.backups_declared || volume.last_backup.is_some());
+    let can_be_saved = |volume: &Volume| volume.is_written && volume.backup_obstacle.is_empty();
+    volumes.retain(|volume| volume.backups_declared || volume.last_backup.is_some() || can_be_saved(volume));
     let rights = &visitor.rights;
     let table = Table {
         name: "jobs",

@@ -29,7 +29,7 @@ use crate::{
             Selection, Table, cells,
         },
     },
-    live::usage::select_measured,
+    live::usage::Readings,
     route::Fields,
 };
 
@@ -185,6 +185,7 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
         .collect();
     problems
         .retain(|problem| own_problem_ids.contains(&problem.id) || own_problem_ids.contains(&problem.cause));
+    let readings = Readings::load(visitor, /* name */ None, &tasks).await;
     let (tone, state) = judge_node(&node, &load_remainders(visitor, std::slice::from_ref(&node)).await);
     let facts = [
         ("Address", machine.address),
@@ -213,7 +214,7 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
         }
         (render_problems(&problems, &visitor.rights))
         dl #figures { @for (name, figure) in figures { div .card { dt { (name) } dd { (figure) } } } }
-        section #tasks { h2 { "Tasks" } (render_tasks(&tasks, &visitor.rights)) }
+        section #tasks { h2 { "Tasks" } (render_tasks(&tasks, &readings, &visitor.rights)) }
         (graphs)
         section #machine {
             h2 { "Machine" }
@@ -222,5 +223,5 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
         (render_events(FEW, node_events))
     };
     let watches = vec![GetRequest { node: node.id.clone(), ..list_request(Kind::Node) }, own_tasks];
-    Ok(View { watches, measured: select_measured(&tasks), ..View::new(&node.name, "nodes", content) })
+    Ok(View { watches, measured: readings.live, ..View::new(&node.name, "nodes", content) })
 }

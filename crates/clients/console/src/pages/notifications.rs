@@ -107,6 +107,7 @@ fn render_target_form() -> Markup {
                         option value="critical" { "Critical problems" }
                     }
                 }
+                label .check { input type="checkbox" name="skip-test"; "Skip the test" }
                 button .primary { "Test and add" }
             }
         }

@@ -38,7 +38,7 @@ use crate::{
             Table, cells,
         },
     },
-    live::usage::select_measured,
+    live::usage::Readings,
     route::{Fields, link},
 };
 
@@ -66,6 +66,7 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
         if stack.is_empty() { Vec::new() } else { list_releases(&visitor.client(), stack).await? };
     let (mut ended, current): (Vec<Task>, Vec<Task>) =
         tasks.into_iter().partition(|task| task.state().is_some_and(TaskState::is_final));
+    let readings = Readings::load(visitor, Some(&service.name), &current).await;
     ended.sort_by_key(|task| std::cmp::Reverse(task.since));
     let rights = &visitor.rights;
     let (tone, state) = judge_service(&service, &problems);
@@ -105,7 +106,7 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
         @if service.has_runs() { section #runs { h2 { "Runs" } (jobs::render_runs(&service)) } }
         section #tasks {
             h2 { "Tasks" }
-            (render_tasks(&current, rights))
+            (render_tasks(&current, &readings, rights))
             @if !ended.is_empty() {
                 details #ended {
                     summary { "Earlier tasks (" (ended.len()) ")" }
@@ -122,7 +123,7 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
         (render_events(FEW, events.iter()))
     };
     let watches = select_kinds(&scope, &[Kind::Service, Kind::Task]);
-    Ok(View { watches, measured: select_measured(&current), ..View::new(&service.name, "stacks", content) })
+    Ok(View { watches, measured: readings.live, ..View::new(&service.name, "stacks", content) })
 }
 
 /// Returns the limits of all tasks together, because the graphs show their sum.

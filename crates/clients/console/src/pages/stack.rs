@@ -41,7 +41,7 @@ use crate::{
             Selection, Table, cells,
         },
     },
-    live::usage::select_measured,
+    live::usage::Readings,
     route::link,
 };
 
@@ -145,8 +145,10 @@ pub(super) async fn load(visitor: &Visitor, name: &str, tab: &str) -> Result<Vie
     let rights = &visitor.rights;
     // A source whose first commit has not been applied has only its commits.
     let tab = if frame.exists() { Tab::parse(tab) } else { Tab::Commits };
+    let shown: &[_] = if tab == Tab::Services { &frame.tasks } else { &[] };
+    let readings = Readings::load(visitor, Some(name), shown).await;
     let content = match tab {
-        Tab::Services => render_overview(&frame, rights),
+        Tab::Services => render_overview(&frame, &readings, rights),
         Tab::Releases => load_releases(visitor, &frame).await,
         Tab::Commits => source::load_commits(visitor, &frame).await?,
         Tab::Data => load_data(visitor, &frame).await?,
@@ -155,18 +157,17 @@ pub(super) async fn load(visitor: &Visitor, name: &str, tab: &str) -> Result<Vie
         }
         Tab::Settings => load_settings(visitor, &frame).await,
     };
-    let measured = if tab == Tab::Services { select_measured(&frame.tasks) } else { Vec::new() };
-    Ok(View { measured, ..frame.create_view(tab, rights, &content) })
+    Ok(View { measured: readings.live, ..frame.create_view(tab, rights, &content) })
 }
 
-fn render_overview(frame: &Frame, rights: &Rights) -> Markup {
+fn render_overview(frame: &Frame, readings: &Readings, rights: &Rights) -> Markup {
     let Frame { name, services, problems, .. } = frame;
     html! {
         @if let Some(stack) = &frame.stack { (releases::render_failed_build(stack)) }
         (render_problems_on(&Tab::Services.link(name), problems, rights))
         @for service in services { (super::service::render_rollout(service, rights)) }
         section #services { h2 { "Services" } (render_services(services, problems, &frame.list_addresses())) }
-        section #tasks { h2 { "Tasks" } (render_tasks(&frame.tasks, rights)) }
+        section #tasks { h2 { "Tasks" } (render_tasks(&frame.tasks, readings, rights)) }
         (render_notices(&frame.notices, rights))
     }
 }

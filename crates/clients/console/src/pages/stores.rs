@@ -42,12 +42,20 @@ const PARALLEL_REQUESTS: usize = 32;
 
 pub(super) async fn load_volumes(visitor: &Visitor, filter: &str) -> Result<View> {
     let volumes: Vec<Volume> = visitor.get(list_request(Kind::Volume)).await?;
-    // Ask the nodes that store a volume (its homes) or a standby copy of it.
+    let mut deleted = Vec::new();
+    if visitor.rights.check_anywhere(Action::Deploy).is_ok() {
+        deleted = list_deleted_volumes(&visitor.client(), /* stack */ "").await?;
+    }
+    // Ask the nodes that store a volume (its homes), a standby copy of it, or a deleted one. Only their names
+    // are known for the latter.
     let homes =
         volumes.iter().flat_map(|volume| &volume.homes).filter(|home| home.state() == Some(NodeState::Ready));
     let standbys = volumes.iter().filter_map(|volume| Some(&volume.standby.as_ref()?.node_id));
-    let nodes: BTreeSet<String> =
+    let mut nodes: BTreeSet<String> =
         homes.map(|home| &home.node_id).chain(standbys).filter(|id| !id.is_empty()).cloned().collect();
+    for volume in &deleted {
+        nodes.extend(volume.nodes.clone());
+    }
     let answers =
         stream::iter(nodes).map(|node| read_volume_sizes(visitor, node)).buffer_unordered(PARALLEL_REQUESTS);
     // Nodes that have not answered by the timeout are missing here.
@@ -96,22 +104,22 @@ pub(super) async fn load_volumes(visitor: &Visitor, filter: &str) -> Result<View
             ],
         )
     });
-    let mut deleted = Vec::new();
-    if visitor.rights.check_anywhere(Action::Deploy).is_ok() {
-        deleted = list_deleted_volumes(&visitor.client(), /* stack */ "").await?;
-    }
-    let content = html! { (list) @if !deleted.is_empty() { (render_deleted(&deleted)) } };
+    let content = html! { (list) @if !deleted.is_empty() { (render_deleted(&deleted, &details_by_node)) } };
     Ok(create_view(&VOLUME_PAGE, filter, &content))
 }
 
-fn render_deleted(volumes: &[DeletedVolume]) -> Markup {
-    let columns = &[Main("Volume"), Main("ID"), Main("Node"), Main("Deleted"), Actions];
+fn render_deleted(volumes: &[DeletedVolume], details_by_node: &BTreeMap<String, NodeDetails>) -> Markup {
+    let columns = &[Main("Volume"), Main("ID"), Main("Node"), Main("Size"), Main("Deleted"), Actions];
     let table = Table { name: "deleted-volumes", columns, empty: "", command: "wharf volume ls --deleted" };
     let rows = table.render(volumes, |volume| {
+        let id = wharf_model::DeletedVolume::parse_id(&volume.id);
+        let size: Option<u64> =
+            volume.nodes.iter().map(|node| details_by_node.get(node)?.deleted_volumes.get(&id?)).sum();
         let cells = cells![
             volume.name,
             html! { code { (volume.id) } },
             html! { @for node in &volume.nodes { (link_node(node)) " " } },
+            size.map(render_size).unwrap_or_default(),
             render_time(volume.deleted, "full"),
             render_undelete(volume),
         ];

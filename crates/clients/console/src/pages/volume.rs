@@ -89,8 +89,10 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
                 dt { "Last writer" }
                 dd { (writer.service) " at " code { (writer.target) } ", with " code { (writer.image) } }
             }
-            @if let Some(policy) = policy {
+            @if policy.is_some() || volume.last_backup.is_some() {
                 dt { "Last backup" } dd { (render_last_backup(&volume)) }
+            }
+            @if let Some(policy) = policy {
                 dt { "Next backup" } dd { (render_next_backup(&volume)) }
                 @if let Some(schedule) = find_schedule(&volume) {
                     dt { "Schedule" }
@@ -194,10 +196,12 @@ pub(super) fn render_backup_actions(volume: &Volume, rights: &Rights) -> Markup 
 fn render_backup_button(volume: &Volume) -> Markup {
     let name = volume.name.as_str();
     html! {
-        @if volume.backups_paused {
-            (buttons::render_resume(name))
-        } @else if volume.backups_declared && !volume.homes.is_empty() {
-            (buttons::render_backup(name))
+        @if volume.backup_obstacle.is_empty() {
+            @if volume.backups_paused {
+                (buttons::render_resume(name))
+            } @else if !volume.homes.is_empty() {
+                (buttons::render_backup(name))
+            }
         }
     }
 }
@@ -328,6 +332,23 @@ pub(super) fn render_jobs(job_list: &VolumeJobProgress, volumes: &[Volume], righ
     }
 }
 
+/// Returns the text in place of an empty list of backups.
+fn explain_missing_backups(volume: &Volume) -> String {
+    let text = if !volume.backup_obstacle.is_empty() {
+        return format!("This volume has no backups, and you cannot make one: {}", volume.backup_obstacle);
+    } else if volume.last_backup.is_some() {
+        "The present repository has no backup of this volume. Those in a previous one are not offered."
+    } else if volume.homes.is_empty() {
+        "There is no backup, because no task has used this volume yet."
+    } else if find_schedule(volume).is_some() {
+        "There is no backup yet."
+    } else {
+        "There is no backup, and none is scheduled. \"Back up now\" makes one. For a schedule, use \
+         x-wharf-backup in its Compose file."
+    };
+    text.to_owned()
+}
+
 /// Renders the backups and the snapshots, or why they cannot be read.
 pub(crate) fn render_copies(
     volume: &Volume,
@@ -335,18 +356,11 @@ pub(crate) fn render_copies(
     backups: &Result<Vec<SavedCopy>>,
     snapshots: &Result<Vec<SavedCopy>>,
 ) -> Markup {
-    let has_policy = find_policy(volume).is_some();
+    let no_backups = explain_missing_backups(volume);
     let backup_table = Table {
         name: "backups",
         columns: &[Main("Backup"), Main("Time of the data"), Extra("Started by"), Actions],
-        empty: if has_policy && volume.last_backup.is_some() {
-            "The present repository has no backup of this volume. Those in a previous one are not offered."
-        } else if has_policy {
-            "There is no backup yet."
-        } else {
-            "This volume has no backups. It gets them once it is written, if an admin has set up the cluster's \
-             repository with nightly backups, or with x-wharf-backup in its Compose file."
-        },
+        empty: &no_backups,
         command: "wharf volume backups NAME",
     };
     let snapshot_table = Table {

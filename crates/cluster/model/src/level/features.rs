@@ -493,6 +493,8 @@ impl Level {
     /// Stacks share the history of events fairly, each fatal lack of memory is an event, audit entries name
     /// their release, and rollbacks have clearer texts.
     pub const INCIDENT_RECORDS: Level = Level::TENTH;
+    /// The history records the restore of a volume.
+    pub const RESTORE_HISTORY: Level = Level::TENTH;
 }
 
 /// Features of level 10 that replace older forms of stored data.

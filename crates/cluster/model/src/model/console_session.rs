@@ -20,3 +20,11 @@ pub struct ConsoleSession {
     /// True for a link. A link can only be exchanged for a login, and only once.
     pub is_link: bool,
 }
+
+impl ConsoleSession {
+    /// Returns whether it has not expired at this time.
+    #[must_use]
+    pub fn is_valid_at(&self, now: Timestamp) -> bool {
+        self.expires > now
+    }
+}

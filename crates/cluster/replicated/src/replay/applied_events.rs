@@ -84,6 +84,7 @@ impl Domain for AtLevel {
             Event::TaskLost { id, lost: true } if level < Level::SINGLE_ATTEMPTS => {
                 Some(describe_loss(state, *id, /* stays_unreplaced */ false))
             }
+            Event::UnfinishedWorkChanged { .. } if level < Level::RESTORE_HISTORY => None,
             _ => self.0.describe(state, event),
         }
     }

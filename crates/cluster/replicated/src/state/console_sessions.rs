@@ -11,7 +11,7 @@ impl State {
     /// Returns the login or link with this hash, unless it has ended.
     #[must_use]
     pub fn console_session(&self, hash: &str, now: Timestamp) -> Option<&ConsoleSession> {
-        self.console_sessions.get(hash).map(Arc::as_ref).filter(|session| session.expires > now)
+        self.console_sessions.get(hash).map(Arc::as_ref).filter(|session| session.is_valid_at(now))
     }
 
     /// Returns the address of the console without a final slash, if it has a host name.

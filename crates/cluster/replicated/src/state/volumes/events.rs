@@ -198,6 +198,12 @@ impl Domain for Volumes {
                 }
                 None => Content::new("volume", name, "backup failed", &result.message),
             },
+            // From here on, the cluster finishes or undoes the restore.
+            Event::UnfinishedWorkChanged { name, work: Some(work) } => {
+                let wharf_model::UnfinishedWork::Restore(restore) = &**work else { return None };
+                let origin = if restore.is_backup { "backup" } else { "snapshot" };
+                Content::new("volume", name, "restoring", &format!("from a {origin}"))
+            }
             Event::RepositoryChecked { name, check } => match &check.failure {
                 None => Content::new("volume", name, "repository checked", ""),
                 Some(reason) => Content::new("volume", name, "repository check failed", reason),
