@@ -128,7 +128,7 @@ macro_rules! implement_calls {
 implement_calls! {
     {
         plan_stack(PlanStackRequest) -> PlanStackResponse = plan::plan_stack;
-        apply_stack(ApplyStackRequest) -> WriteResponse = stacks::apply_stack;
+        apply_stack(ApplyStackRequest) -> WriteResponse = compose::apply_stack;
         report_build(ReportBuildRequest) -> WriteResponse = stacks::report_build;
         remove_stack(RemoveStackRequest) -> WriteResponse = stacks::remove_stack;
         remove_service(RemoveServiceRequest) -> WriteResponse = stacks::remove_service;

@@ -6,7 +6,7 @@ use crate::{
     client::{Client, list_request, request_id},
     failure::{Failure, Result},
     operations::removal::remove_object,
-    output::{self, print_line},
+    output::print_line,
     steps::lists,
     stored_files,
 };

@@ -19,6 +19,17 @@ use wharf_console::plan_file;
 use wharf_proto::v1::{ApplyStackRequest, ComposeFile, PlanStackRequest, PlanStackResponse, WriteResponse};
 use wharf_replicated::access::Action;
 
+/// Applies the stack of a request, in whichever form it has it.
+pub(super) async fn apply_stack(
+    call: &Call,
+    mut request: ApplyStackRequest,
+) -> Result<WriteResponse, Status> {
+    match request.compose.take() {
+        Some(file) => Box::pin(apply(call, file, request)).await,
+        None => super::stacks::apply_stack(call, request).await,
+    }
+}
+
 /// Returns the plan of `file`. `request` has the other fields of the call.
 pub(super) async fn plan(
     call: &Call,
@@ -33,7 +44,7 @@ pub(super) async fn plan(
 }
 
 /// Plans `file`, and applies it. `request` has the other fields of the call.
-pub(super) async fn apply(
+async fn apply(
     call: &Call,
     file: ComposeFile,
     mut request: ApplyStackRequest,

@@ -3,7 +3,6 @@
 use tonic::Status;
 
 use super::{
-    compose,
     plan::{check_conflicts, check_losses},
     restart::check_not_a_container,
     stack_spec,
@@ -42,17 +41,11 @@ pub(super) fn parse_service_name(text: &str) -> Result<ServiceName, Status> {
     text.parse().map_err(Status::invalid_argument)
 }
 
-/// Creates or updates a stack, from a full spec, from changes to the stored spec, or from a Compose file.
+/// Creates or updates a stack, from a full spec or from changes to the stored spec.
 ///
 /// If the cluster lacks chunks of the project's files, nothing is applied and the response lists them. The
 /// client uploads them and repeats the request.
-pub(super) async fn apply_stack(
-    call: &Call,
-    mut request: ApplyStackRequest,
-) -> Result<WriteResponse, Status> {
-    if let Some(file) = request.compose.take() {
-        return Box::pin(compose::apply(call, file, request)).await;
-    }
+pub(super) async fn apply_stack(call: &Call, request: ApplyStackRequest) -> Result<WriteResponse, Status> {
     let state = call.published.state();
     let requester = call.to_requester();
     let (request_id, expected_version) = (request.request_id.clone(), request.expected_version);

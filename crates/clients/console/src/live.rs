@@ -81,7 +81,7 @@ pub(crate) fn accept(
         match route.page.as_str() {
             "shell" => shell::serve(&visitor, &route.query, &mut input, &mut output).await,
             "logs" => {
-                run_while_open(&mut input, beats, logs::serve(&visitor, &route.query, &mut output)).await
+                run_while_open(&mut input, beats, logs::serve(&visitor, &route.query, &mut output)).await;
             }
             _ => run_while_open(&mut input, beats, refresh::serve(&visitor, &route, &mut output)).await,
         }
