@@ -129,7 +129,7 @@ async fn show_reports(
         }
         match document_format {
             Some(format) => {
-                usages.iter().try_for_each(|(name, usage)| print_document(name, usage, format))?
+                usages.iter().try_for_each(|(name, usage)| print_document(name, usage, format))?;
             }
             None => print_text(&render_table(&usages))?,
         }

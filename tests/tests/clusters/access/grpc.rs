@@ -174,7 +174,7 @@ impl Objects {
                 ..Default::default()
             }),
             "tool" => What::Tool(v1::ExecTool {
-                image: self.image.to_string(),
+                image: self.image.clone(),
                 exec: Some(v1::Exec { command: vec!["true".to_owned()], ..Default::default() }),
             }),
             "probe" => What::Probe(v1::ConnectionProbe { host: String::new(), port: 80 }),
