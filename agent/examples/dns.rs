@@ -92,6 +92,7 @@ fn dns_data(clients: &[Ipv4Addr]) -> DnsData {
             networks: [(NETWORK, ServiceNetwork { address, aliases: Vec::new() })].into(),
             ports: BTreeMap::new(),
             local: false,
+            near: false,
             is_preview: false,
             fixed_networks: Vec::new(),
             version_ports: BTreeMap::new(),

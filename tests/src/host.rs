@@ -1,6 +1,6 @@
 //! Hosts of a test cluster: network namespaces connected to a switch.
 
-use crate::wait::wait_until;
+use crate::{view::TaskView, wait::wait_until};
 use nix::sched::{CloneFlags, setns};
 use std::{
     fs::File,
@@ -38,9 +38,9 @@ pub enum Direction {
 pub struct Host {
     namespace: String,
     /// Interface on the switch's side of the host's link.
-    port: String,
+    pub(crate) port: String,
     /// Network namespace of the switch.
-    switch: String,
+    pub(crate) switch: String,
     /// IPv4 address.
     pub address: String,
 }
@@ -214,6 +214,23 @@ impl Host {
         [self, other].iter().for_each(|host| host.run_ip(&format!("link set {name} up")));
     }
 
+    /// Returns the network namespace of a task on this host, from which a test can connect as that task.
+    ///
+    /// # Panics
+    /// If the task has no process, or `ip` fails.
+    #[must_use]
+    pub fn enter_task(&self, task: &TaskView) -> Host {
+        let pid = task.pid.expect("a running task has a process").to_string();
+        let namespace = format!("{}-{pid}", self.namespace);
+        run(&["netns", "attach", &namespace, &pid]);
+        Host {
+            namespace,
+            port: self.port.clone(),
+            switch: self.switch.clone(),
+            address: self.address.clone(),
+        }
+    }
+
     /// Disconnects the host from its switch.
     ///
     /// # Panics
@@ -243,12 +260,12 @@ impl Drop for Host {
     }
 }
 
-fn run(args: &[&str]) {
+pub(crate) fn run(args: &[&str]) {
     let output = Command::new("ip").args(args).output().expect("ip can be run (package iproute2)");
     assert!(output.status.success(), "ip {}: {}", args.join(" "), String::from_utf8_lossy(&output.stderr));
 }
 
-fn try_run(args: &[&str]) {
+pub(crate) fn try_run(args: &[&str]) {
     if let Err(error) = Command::new("ip").args(args).output() {
         eprintln!("ip {}: {error}", args.join(" "));
     }

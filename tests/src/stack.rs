@@ -105,3 +105,49 @@ networks:
 "#
     )
 }
+
+/// Returns a stack with this value of `x-wharf-traffic`. `web` has a virtual IP, the published port 8080 and
+/// a route for the host `test`, and the name `direct` resolves to tasks. Both run on each node without the
+/// label `web=no`, and answer with the name of that node. `image` must have the test program `hello`.
+/// `client` sleeps on `a1`, and has its own image, so that an update leaves it alone.
+#[must_use]
+pub fn sites(image: &str, client_image: &str, traffic: &str) -> String {
+    format!(
+        r#"name: geo
+x-server: &server
+  image: {image}
+  command: [/bin/hello, "80"]
+  hostname: "{{{{.Node.Hostname}}}}"
+  stop_grace_period: 5s
+  healthcheck:
+    test: [CMD, wget, -q, -O, /dev/null, "http://127.0.0.1/"]
+    interval: 5s
+    start_interval: 100ms
+    start_period: 10s
+x-everywhere: &everywhere
+  mode: global
+  placement: {{constraints: [node.labels.web != no]}}
+  update_config: {{parallelism: 1, monitor: 1s, order: stop-first}}
+services:
+  web:
+    <<: *server
+    x-wharf-traffic: {traffic}
+    ports: ["8080:80"]
+    labels:
+      traefik.enable: "true"
+      traefik.http.routers.web.rule: Host(`test`)
+      traefik.http.routers.web.entrypoints: web
+      traefik.http.services.web.loadbalancer.server.port: "80"
+    deploy: *everywhere
+  direct:
+    <<: *server
+    x-wharf-traffic: {traffic}
+    deploy: {{<<: *everywhere, endpoint_mode: dnsrr}}
+  client:
+    image: {client_image}
+    command: [sleep, "1000000"]
+    init: true
+    deploy: {{placement: {{constraints: [node.hostname == a1]}}, update_config: {{monitor: 1s}}}}
+"#
+    )
+}

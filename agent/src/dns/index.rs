@@ -13,6 +13,9 @@
 //!
 //! For a task that follows Docker Compose, the names of its own service and of its own slot resolve to itself
 //! first. So it can listen at these names, and its health check can call them.
+//!
+//! If a service without a virtual IP prefers near tasks, its names resolve only to the nearest ones.
+//! `tasks.web` keeps all, because the members of a cluster find each other by it.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
@@ -23,6 +26,7 @@ use wharf_model::{
     ids::{ServiceId, TaskId},
     local_name::local_name,
 };
+use wharf_routes::control::Proximity;
 
 use crate::network::address::{dual_stack_addresses, ipv4_of};
 use crate::network::view::{self, ClientTask, ClusterView, ComposeTask, DnsData, ViewChange};
@@ -74,6 +78,8 @@ struct NamedTask {
     is_ready: bool,
     /// Set if the names of its service resolve to it while no task is ready.
     is_fallback: bool,
+    /// Set if its service prefers near tasks.
+    proximity: Option<Proximity>,
     /// Name that resolves to this task only, if there is one.
     name: String,
     /// Number of the task in its service, from 1; 0 for tasks of global services.
@@ -156,7 +162,9 @@ impl NameIndex {
             *self = NameIndex::new(data);
             return;
         };
-        for id in change.list_tasks() {
+        let mut changed = change.list_tasks();
+        changed.extend(data.view.list_reranked_tasks(&self.data.view, &change));
+        for id in changed {
             if let Some((old, _)) = find_task(&self.data.view, id) {
                 for zone in self.zones.values_mut() {
                     zone.remove_task(old.service, id);
@@ -309,7 +317,8 @@ impl Zone {
             self.hosts.entry(host.clone()).or_default().insert((task.service, id));
         }
         let is_fallback = task.is_fallback;
-        member.tasks.insert(id, NamedTask { is_ready, is_fallback, name, slot, addresses, hosts });
+        let proximity = view.rank_task(task);
+        member.tasks.insert(id, NamedTask { is_ready, is_fallback, proximity, name, slot, addresses, hosts });
     }
 
     fn remove_task(&mut self, service: ServiceId, id: TaskId) {
@@ -437,7 +446,7 @@ impl NamedService {
             return self.targets_for_own_task(own);
         }
         match self.addresses.as_slice() {
-            [] => self.serving_tasks(),
+            [] => self.nearest_tasks(),
             addresses => {
                 vec![NameTarget { addresses, name: None, is_client: false, is_ready: true, service: self }]
             }
@@ -464,15 +473,26 @@ impl NamedService {
 
     /// Returns the ready tasks, or the fallbacks if no task is ready.
     fn serving_tasks(&self) -> Vec<NameTarget<'_>> {
-        let tasks = self.tasks.values().filter(|task| task.is_ready || task.is_fallback);
-        let targets = tasks.map(|task| NameTarget {
+        self.select_best_tasks(|task| task.is_ready)
+    }
+
+    /// Returns the nearest of the serving tasks, or all of them if the service does not prefer near tasks.
+    fn nearest_tasks(&self) -> Vec<NameTarget<'_>> {
+        self.select_best_tasks(|task| (task.is_ready, task.proximity))
+    }
+
+    /// Returns the ready tasks and fallbacks that have the greatest rank.
+    fn select_best_tasks<R: Ord>(&self, rank: impl Fn(&NamedTask) -> R) -> Vec<NameTarget<'_>> {
+        let tasks = || self.tasks.values().filter(|task| task.is_ready || task.is_fallback);
+        let best = tasks().map(&rank).max();
+        let targets = tasks().filter(|task| Some(rank(task)) == best).map(|task| NameTarget {
             addresses: &task.addresses,
             name: Some(&task.name),
             is_client: false,
             is_ready: task.is_ready,
             service: self,
         });
-        prefer_ready(targets.collect())
+        targets.collect()
     }
 
     fn tasks_in_slot(&self, slot: u32) -> impl Iterator<Item = NameTarget<'_>> {

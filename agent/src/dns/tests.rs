@@ -47,6 +47,7 @@ fn service(stack: &str, name: &str, networks: &[(u32, &str)]) -> Service {
         networks: networks.iter().map(member).collect(),
         ports: BTreeMap::new(),
         local: false,
+        near: false,
         is_preview: false,
         fixed_networks: Vec::new(),
         version_ports: BTreeMap::new(),
@@ -113,6 +114,7 @@ fn dns_data(clients: &[(IpAddr, &[u32])]) -> DnsData {
         (BLOG_DEFAULT, NodeNetwork { ipv6: true, ..network("blog_default", "10.66.0.0/16") }),
     ];
     let view = ClusterView {
+        node: None,
         cni_networks: BTreeMap::new(),
         taken_ports: [].into(),
         relay_partners: [].into(),

@@ -31,6 +31,7 @@ impl RandomUpdates {
         match self.0.u8(..40) {
             0 => {
                 update.full = true;
+                update.node = NodeId(1).to_string();
                 update.networks = VNIS.map(|vni| self.create_network(vni)).into();
                 update.services = (0..4).map(|_| self.create_service()).collect();
                 update.tasks = (0..30).map(|_| self.create_task()).collect();
@@ -95,6 +96,7 @@ impl RandomUpdates {
     fn create_peer(&mut self, vni: u32) -> NetworkPeer {
         let NodeId(node) = self.choose_peer();
         let address = format!("192.168.{}.{node}", self.0.u8(7..9));
+        let is_in_other_site = address.starts_with("192.168.8.");
         let mut addresses = Vec::new();
         for further in [format!("172.31.0.{node}"), format!("fd00::{node}")] {
             if self.0.bool() {
@@ -105,6 +107,7 @@ impl RandomUpdates {
             node: NodeId(node).to_string(),
             address,
             addresses,
+            is_in_other_site,
             subnet: format!("10.{vni}.{node}.0/24"),
             fixed_addresses: (self.0.u8(..5) == 0)
                 .then(|| format!("10.{vni}.99.{node}"))
@@ -139,6 +142,7 @@ impl RandomUpdates {
             networks,
             ports,
             local: self.0.bool(),
+            near: last_octet > 4,
             fixed_networks: if last_octet == 2 { VNIS.into() } else { Vec::new() },
             ..ServiceEndpoint::default()
         }

@@ -6,6 +6,7 @@
 mod change;
 mod host_routes;
 mod messages;
+mod proximity;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -37,6 +38,9 @@ use messages::{
 /// Networks of this node, the services in them, and their reachable tasks. Copies share the large maps.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterView {
+    /// This node, if the controllers have named it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<NodeId>,
     /// Networks that this node has a subnet of, by VNI (VXLAN network identifier).
     pub networks: BTreeMap<u32, NodeNetwork>,
     /// Networks that CNI plugins create, by VNI. Stored as `plugged`.
@@ -162,6 +166,9 @@ pub struct PeerNode {
     /// Set while packets to it are plain only because the encrypted tunnel has not worked yet.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub awaits_encryption: bool,
+    /// Set if it is in another site than this node.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_in_other_site: bool,
     /// Address of the NAT gateway in front of the node, if `address` may be out of reach.
     #[serde(default)]
     pub translated_address: Option<Ipv4Addr>,
@@ -185,6 +192,7 @@ impl PeerNode {
             keys: None,
             way,
             awaits_encryption: false,
+            is_in_other_site: false,
             translated_address: None,
             route_mtu: None,
         }
@@ -212,6 +220,9 @@ pub struct Service {
     pub ports: BTreeMap<(u16, Protocol), u16>,
     /// Set if a node sends connections to these ports to its own tasks, as long as it has any.
     pub local: bool,
+    /// Set if a node prefers its own tasks, and then those of its site (`view/proximity.rs`).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub near: bool,
     /// Published ports of a service that has `allowed_sources`. Its `ports` are then empty. The stored view
     /// has them under this name.
     #[serde(default, with = "pairs")]
@@ -310,6 +321,7 @@ impl ClusterView {
             // Keep the faults, because the agent has found them itself and no update contains them.
             *self =
                 ClusterView { path_faults: std::mem::take(&mut self.path_faults), ..ClusterView::default() };
+            self.node = update.node.parse().ok();
             self.host_routes = update.host_routes.as_ref().and_then(HostRoutes::read);
             self.isolation = update
                 .isolation

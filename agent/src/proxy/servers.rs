@@ -2,7 +2,10 @@
 
 use std::net::Ipv4Addr;
 
-use wharf_model::{INGRESS_NETWORK, ids::TaskId};
+use wharf_model::{
+    INGRESS_NETWORK,
+    ids::{NodeId, TaskId},
+};
 use wharf_routes::control::{Server, Servers, TaskLabel};
 use wharf_routes::table::{Reach, Table};
 
@@ -19,6 +22,7 @@ pub(super) fn list_servers(table: &Table, view: &ClusterView, node_address: Opti
     for (service, reach) in &table.services {
         if let Reach::Nodes(addresses) = reach {
             let versions = table.host_versions.get(service).map(Vec::as_slice).unwrap_or_default();
+            let near_hosts = table.near_hosts.get(service).map(Vec::as_slice).unwrap_or_default();
             let nodes = addresses.iter().enumerate().filter_map(|(position, host)| {
                 let is_tunnelled =
                     has_tunnel && table.tunnelled_hosts.contains(host) && node_address != Some(*host);
@@ -31,6 +35,7 @@ pub(super) fn list_servers(table: &Table, view: &ClusterView, node_address: Opti
                     version: versions.get(position).copied().unwrap_or(0),
                     canary: None,
                     label: table.host_tasks.get(service).and_then(|tasks| tasks.get(position)).cloned(),
+                    proximity: near_hosts.get(position).map(|node| view.locate_node(NodeId(*node))),
                 })
             });
             servers.insert(*service, nodes.collect());
@@ -58,6 +63,7 @@ pub(super) fn list_servers(table: &Table, view: &ClusterView, node_address: Opti
                 version: task.version,
                 canary: task.canary,
                 label: create_label(table, view, *id, task),
+                proximity: view.rank_task(task),
             });
         }
     }
@@ -98,6 +104,21 @@ pub(super) fn omit_canaries(mut servers: Servers) -> Servers {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn near_tasks_in_the_networks_of_nodes_have_their_places() {
+        use wharf_routes::control::Proximity::{Anywhere, Node};
+        let view = ClusterView { node: Some(NodeId(2)), ..ClusterView::default() };
+        let list_places = |table: &Table| -> Vec<_> {
+            let servers = list_servers(table, &view, /* node_address */ None);
+            servers[&7].iter().map(|server| server.proximity).collect()
+        };
+        let reach = Reach::Nodes(vec![[10, 0, 0, 1].into(), [10, 0, 0, 2].into()]);
+        let mut table = Table { services: [(7, reach)].into(), ..Table::default() };
+        assert_eq!(list_places(&table), [None, None]);
+        table.near_hosts.insert(7, vec![1, 2]);
+        assert_eq!(list_places(&table), [Some(Anywhere), Some(Node)]);
+    }
 
     #[test]
     fn tasks_in_the_networks_of_nodes_have_their_versions() {

@@ -78,6 +78,7 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
             },
             endpoint_mode: parse_keyword("endpoint_mode", &message.endpoint_mode)?,
             local_traffic: message.local_traffic,
+            near_traffic: message.near_traffic,
             restart_origin: parse_keyword("restart_origin", &message.restart_origin)?,
             allowed_sources: of_label.map_or_else(|| parse_allowed_sources(&message.allowed_sources), Ok)?,
             // `run` marks the service of a single container, as of `wharf run`, which stacks cannot declare.
@@ -91,6 +92,9 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
             declared_by: message.declared_by,
             image_policy: message.image_policy.map(convert_image_policy).transpose()?,
         };
+        if spec.near_traffic && spec.local_traffic {
+            return Err(Invalid::new("near_traffic", "cannot be combined with local_traffic"));
+        }
         check_canary_and_scale(&spec)?;
         super::lines::check_expanded_hostname(&spec)?;
         Ok(spec)
@@ -293,6 +297,7 @@ impl From<&ServiceSpec> for v1::ServiceSpec {
             canary: service.canary.map(Into::into),
             endpoint_mode: service.endpoint_mode.keyword().to_owned(),
             local_traffic: service.local_traffic,
+            near_traffic: service.near_traffic,
             restart_origin: service.restart_origin.keyword().to_owned(),
             allowed_sources: encode_allowed_sources(&service.allowed_sources),
             depends_on: service.depends_on.iter().map(|(name, other)| (name.clone(), other.into())).collect(),

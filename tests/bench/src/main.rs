@@ -35,6 +35,7 @@ mod registry_client;
 mod report;
 mod run;
 mod scrape;
+mod sites;
 mod spread;
 mod task_move;
 mod tools;
@@ -140,6 +141,9 @@ enum Benchmark {
     /// task's address and by a service's address, compared with Docker's bridge and overlay networks and
     /// direct links
     Network(network::NetworkArgs),
+    /// Time of a request to a virtual IP, a name and a route in two sites that are 30 ms apart, with and
+    /// without `x-wharf-traffic: near`
+    Sites,
     /// Requests and new TLS connections per second of the proxy for routes, and its memory, compared with
     /// nginx, HAProxy and Caddy
     Proxy(proxy::ProxyArgs),
@@ -205,6 +209,7 @@ fn main() -> anyhow::Result<()> {
         Benchmark::Run(args) => run::measure(&args, &dir, &mut report)?,
         Benchmark::Docker(args) => docker_socket::measure(&args, &dir, &mut report)?,
         Benchmark::Network(args) => network::measure(&args, &dir, &mut report)?,
+        Benchmark::Sites => sites::measure(&mut report)?,
         Benchmark::Proxy(args) => proxy::measure(&args, &mut report)?,
         Benchmark::Registry(args) => registry::measure(&args, &dir, &mut report)?,
         Benchmark::Rebuild(args) => rebuild::measure(&args, &dir, &mut report)?,

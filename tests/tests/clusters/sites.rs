@@ -3,8 +3,10 @@
 #![allow(clippy::unwrap_used, reason = "this is a test; clippy only sees that of test functions")]
 
 use crate::node_networks::{find_task, wait_for_large_packets, wait_for_node};
-use std::collections::BTreeSet;
-use wharf_tests::{Cluster, Host, Options, fetch, import_hello, wait_for, wait_until};
+use std::{collections::BTreeSet, time::Duration};
+use wharf_tests::{
+    Cluster, DistantSite, Host, HttpLoad, Options, fetch, import_hello, stack, wait_for, wait_until,
+};
 
 /// Address of every machine behind a router.
 const HOME_ADDRESS: &str = "192.168.1.2";
@@ -178,4 +180,81 @@ fn nodes_adapt_to_public_narrow_and_broken_paths() {
     wait_for("a3 sends plain packets", 30, || (count_plain_packets(public) > 0).then_some(()));
     wait_for_servers(cluster.client_host(), "10.88.0.33", 3);
     assert_eq!(find_task(&cluster, "net/web", "a1"), client);
+}
+
+/// Returns the nodes whose tasks answer six requests to each address, or `None` if a request fails.
+fn list_answering_nodes(client: &Host, addresses: &[String]) -> Option<BTreeSet<String>> {
+    let responses = addresses.iter().flat_map(|address| (0..6).map(move |_| fetch(client, address).ok()));
+    responses.map(|response| Some(response?.split(' ').next()?.to_owned())).collect()
+}
+
+#[test]
+fn traffic_stays_on_the_node_and_then_in_the_site() {
+    let cluster = Cluster::start_with_one_controller();
+    let [one, two] = ["1", "2"].map(|tag| import_hello(&cluster, tag));
+    let name_sites = |sites: [&str; 3]| {
+        for (node, site) in ["a1", "a2", "a3"].into_iter().zip(sites) {
+            cluster.run_line(&format!("node label {node} wharf.site={site}"));
+        }
+    };
+    name_sites(["east", "east", "west"]);
+    let _west = DistantSite::start(&[cluster.agent_host(2)], Duration::from_millis(30));
+    let first = cluster.agent_host(0);
+    assert_eq!(count_plain_packets(first), 0);
+    cluster.apply(&stack::sites(&one, &one, "cluster"));
+    let client = first.enter_task(&cluster.wait_for_running("geo/client", 1, 60)[0]);
+    let resolve = |name: &str| -> Vec<String> {
+        cluster.resolve_name("geo/client.1", name).iter().map(|address| format!("{address}:80")).collect()
+    };
+    let virtual_ip = wait_until("web has an address", 30, || resolve("web"), |all| all.len() == 1);
+    let [route, port] = [80, 8080].map(|port| vec![format!("{}:{port}", first.address)]);
+    let expect_nodes = |nodes: &[&str]| {
+        let expected = Some(nodes.iter().map(ToString::to_string).collect::<BTreeSet<_>>());
+        let ask = || {
+            [
+                ("virtual IP", list_answering_nodes(&client, &virtual_ip)),
+                ("name", list_answering_nodes(&client, &resolve("direct"))),
+                ("route", list_answering_nodes(cluster.client_host(), &route)),
+                ("published port", list_answering_nodes(cluster.client_host(), &port)),
+            ]
+        };
+        wait_until(&format!("{nodes:?} answer"), 90, ask, |ways| {
+            ways.iter().all(|(_, found)| *found == expected)
+        });
+    };
+    expect_nodes(&["a1", "a2", "a3"]);
+
+    // The setting replaces no task.
+    let list_tasks = || BTreeSet::from_iter(cluster.running_tasks("geo/web").into_iter().map(|task| task.id));
+    let before = list_tasks();
+    cluster.apply(&stack::sites(&one, &one, "near"));
+    expect_nodes(&["a1"]);
+    assert_eq!(list_tasks(), before);
+    assert_eq!(resolve("tasks.direct").len(), 3);
+
+    let loads = [
+        HttpLoad::start(&client, &virtual_ip, 2),
+        HttpLoad::start(cluster.client_host(), &route, 2),
+        HttpLoad::start(cluster.client_host(), &port, 2),
+    ];
+    cluster.apply(&stack::sites(&two, &one, "near"));
+    for service in ["geo/web", "geo/direct"] {
+        let read = || cluster.running_tasks(service);
+        wait_until("all tasks are updated", 90, read, |tasks| {
+            tasks.len() == 3 && tasks.iter().all(|task| task.image.starts_with(&format!("{two}@")))
+        });
+    }
+    expect_nodes(&["a1"]);
+    cluster.run_line("node label a1 web=no");
+    expect_nodes(&["a2"]);
+    cluster.run_line("node drain a2");
+    expect_nodes(&["a3"]);
+    cluster.run_line("node activate a2");
+    expect_nodes(&["a2"]);
+    name_sites(["east", "west", "east"]);
+    expect_nodes(&["a3"]);
+    for (answered, failed) in loads.map(HttpLoad::stop) {
+        assert!(answered > 100 && failed == 0, "{failed} requests failed, {answered} were answered");
+    }
+    assert_eq!(count_plain_packets(first), 0);
 }

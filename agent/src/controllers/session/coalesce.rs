@@ -32,6 +32,7 @@ pub(super) fn can_add(first: &NetworkNews, next: &NetworkNews) -> bool {
         // Only an update with `full` has these.
         isolation: _,
         host_routes: _,
+        node: _,
     } = next;
     let other_changes =
         networks.len() + gone_networks.len() + services.len() + gone_services.len() + peer_changes.len();

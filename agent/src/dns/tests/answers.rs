@@ -263,3 +263,32 @@ fn the_own_names_of_a_task_of_compose_lead_to_itself_first() {
         assert_eq!(resolve(2, 1, true, successor, name), expected, "{name}");
     }
 }
+
+#[test]
+fn a_near_service_without_a_virtual_ip_resolves_to_its_nearest_ready_tasks() {
+    let mut data = dns_data(&[(SHOP.into(), &[BACK])]);
+    data.view.services.get_mut(&ServiceId(3)).unwrap().near = true;
+    // The ready tasks of `cache` are on the nodes 1 and 2, and a fallback is on node 3.
+    data.view.tasks.get_mut(&TaskId(5)).unwrap().node = NodeId(2);
+    let starting = data.view.starting_tasks.get_mut(&TaskId(21)).unwrap();
+    (starting.node, starting.is_fallback) = (NodeId(3), true);
+    let resolve = |data: &DnsData, name: &str| {
+        describe_answer(&NameIndex::new(Arc::new(data.clone())), SHOP, RecordType::A, name)
+    };
+    data.view.node = Some(NodeId(1));
+    assert_eq!(resolve(&data, "cache"), "10.64.1.4");
+    assert_eq!(resolve(&data, "tasks.cache"), "10.64.1.4, 10.64.2.4");
+    data.view.node = Some(NodeId(3));
+    assert_eq!(resolve(&data, "cache"), "10.64.1.4, 10.64.2.4");
+
+    let peer = wharf_proto::v1::NetworkPeer {
+        node: NodeId(2).to_string(),
+        address: "192.168.7.2".to_owned(),
+        subnet: "10.64.2.0/24".to_owned(),
+        ..Default::default()
+    };
+    let peer_changes =
+        vec![wharf_proto::v1::PeerChanges { vni: BACK, peers: vec![peer], gone_nodes: Vec::new() }];
+    data.view.apply_update(wharf_proto::v1::NetworkNews { peer_changes, ..Default::default() });
+    assert_eq!(resolve(&data, "cache"), "10.64.2.4");
+}

@@ -8,6 +8,7 @@ use std::fmt::{self, Display, Formatter};
 use std::net::IpAddr;
 
 use wharf_model::{PortRange, Protocol, ids::ServiceId};
+use wharf_routes::control::Proximity;
 
 use crate::network::address::Cidr;
 use crate::network::netlink::format_mac_address;
@@ -75,9 +76,9 @@ pub(in crate::network) struct Chain {
     pub(super) is_healthy: bool,
     pub(in crate::network) entrance: Entrance,
     pub(in crate::network) ipv6: bool,
-    /// Set if the chain has only the tasks of this node. It sorts after the chain with all tasks, so the
-    /// local chain is used while it exists.
-    pub(super) is_local: bool,
+    /// Place of its tasks, if the service prefers near ones. Nearer chains sort later, so the nearest chain
+    /// that exists is used.
+    pub(super) proximity: Proximity,
 }
 
 impl Chain {
@@ -172,6 +173,10 @@ impl Display for Chain {
             }
         }
         f.write_str(if self.is_healthy { "" } else { "-starting" })?;
-        f.write_str(if self.is_local { "-local" } else { "" })
+        f.write_str(match self.proximity {
+            Proximity::Anywhere => "",
+            Proximity::Site => "-site",
+            Proximity::Node => "-local",
+        })
     }
 }

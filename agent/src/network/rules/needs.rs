@@ -20,6 +20,7 @@ use wharf_model::{
     ids::{NodeId, ServiceId, TaskId},
 };
 use wharf_replicated::peer_paths::PeerPath;
+use wharf_routes::control::Proximity;
 
 use super::entries::{Chain, Entrance, Field, Key, Value};
 use super::successors::Redirect;
@@ -95,6 +96,7 @@ impl Inputs {
             return &self.list_owners() | &next.list_owners();
         };
         let mut owners: BTreeSet<Owner> = change.list_tasks().into_iter().map(Owner::Task).collect();
+        owners.extend(next.view.list_reranked_tasks(&self.view, &change).into_iter().map(Owner::Task));
         owners.extend(list_changes(&self.attached, &next.attached).iter().map(|(id, _)| Owner::Task(*id)));
         owners.extend(change.peers.iter().map(|((vni, node), _)| Owner::Peer(*vni, *node)));
         let services: BTreeSet<ServiceId> = change.services.iter().map(|(id, _)| *id).collect();
@@ -221,10 +223,9 @@ impl Needs<'_> {
         target: IpAddr,
     ) {
         if let Some(share) = task.canary {
-            // A node that prefers its own tasks uses the local chain. The canary joins both chains, so that
-            // it gets its share there too.
-            for is_local in [false, true] {
-                self.list.push(Need::Canary(Chain { is_local, ..chain }, share.percent, target));
+            // The canary joins the chains of all places, so that it gets its share whichever is in use.
+            for proximity in [Proximity::Anywhere, Proximity::Site, Proximity::Node] {
+                self.list.push(Need::Canary(Chain { proximity, ..chain }, share.percent, target));
             }
         } else {
             self.add_element(map, chain.ipv6, key, Value::Goto(chain));
@@ -455,6 +456,7 @@ impl Needs<'_> {
         if service.dnsrr {
             return;
         }
+        let proximity = view.rank_task(task).unwrap_or_default();
         for (vni, service_network) in
             service.networks.iter().filter(|(vni, _)| view.networks.contains_key(vni))
         {
@@ -466,7 +468,7 @@ impl Needs<'_> {
                 let entrance = Entrance::VirtualIp(*vni);
                 let ipv6 = target.is_ipv6();
                 let is_healthy = !task.is_fallback;
-                let chain = Chain { service: task.service, is_healthy, entrance, ipv6, is_local: false };
+                let chain = Chain { service: task.service, is_healthy, entrance, ipv6, proximity };
                 self.add_target("services", &[Field::Address(virtual_ip)], chain, task, target);
             }
         }
@@ -478,6 +480,8 @@ impl Needs<'_> {
         let Some((vni, _)) = inputs.view.find_network(INGRESS_NETWORK) else { return };
         // A service with `local` prefers tasks on the node that accepted the connection, which is this node.
         let is_local = service.local && Some(task.node) == inputs.node;
+        let proximity =
+            if is_local { Proximity::Node } else { inputs.view.rank_task(task).unwrap_or_default() };
         for address in inputs.view.task_addresses(task, vni) {
             let ipv6 = address.is_ipv6();
             // A container answers UDP packets from the source address of its default route, so UDP packets
@@ -497,7 +501,7 @@ impl Needs<'_> {
                     service.version_ports.get(&(task.version, published, protocol)).map_or(port, |own| *own);
                 let entrance = Entrance::Port(protocol, port);
                 let is_healthy = !task.is_fallback;
-                let chain = Chain { service: task.service, is_healthy, entrance, ipv6, is_local };
+                let chain = Chain { service: task.service, is_healthy, entrance, ipv6, proximity };
                 let key = [Field::Protocol(protocol), Field::Port(published)];
                 if protocol == Protocol::Udp {
                     let target = answering.unwrap_or(address);

@@ -108,6 +108,47 @@ fn a_published_port_prefers_local_tasks_and_is_idle_without_any() {
     assert!(rules.is_equivalent_to(&create_rules()) && rules.blocks.is_empty());
 }
 
+/// Tells node 1 whether another node is in another site, and describes the changes.
+fn locate_peer(rules: &mut Rules, node: u64, is_in_other_site: bool) -> Vec<String> {
+    let peer = v1::NetworkPeer {
+        node: NodeId(node).to_string(),
+        address: format!("192.168.7.{node}"),
+        subnet: format!("10.64.{node}.0/24"),
+        is_in_other_site,
+        ..Default::default()
+    };
+    let peer_changes = vec![v1::PeerChanges { vni: 4096, peers: vec![peer], gone_nodes: Vec::new() }];
+    let mut inputs = rules.inputs().clone();
+    inputs.view.apply_update(NetworkNews { peer_changes, ..Default::default() });
+    rules.update(inputs).changes.iter().map(describe_change).collect()
+}
+
+#[test]
+fn near_connections_stay_on_the_node_and_then_in_the_site() {
+    let mut inputs = create_rules().inputs().clone();
+    inputs.view.node = inputs.node;
+    let web = inputs.view.services.get_mut(&ServiceId(5)).unwrap();
+    (web.local, web.near) = (false, true);
+    let mut rules = Rules::new(inputs);
+    locate_peer(&mut rules, 2, /* is_in_other_site */ false);
+    locate_peer(&mut rules, 3, /* is_in_other_site */ true);
+    let expect_chains = |changes: Vec<String>, suffix: &str| {
+        let virtual_ip = format!("+ services 10.64.0.5 : goto service-4096-5{suffix}");
+        let port = format!("+ ingress tcp . 80 : goto port-5-tcp-8080{suffix}");
+        expect_changes(&changes, &[&virtual_ip, &port]);
+    };
+    let starting = v1::TaskEndpoint { is_fallback: true, ..create_task(21, 1) };
+    expect_chains(add_starting_task(&mut rules, starting), "-starting-local");
+    // Health counts before distance.
+    expect_chains(change_tasks(&mut rules, vec![create_task(23, 3)], &[]), "");
+    expect_chains(change_tasks(&mut rules, vec![create_task(22, 2)], &[]), "-site");
+    expect_chains(change_tasks(&mut rules, vec![create_task(21, 1)], &[]), "-local");
+    expect_chains(change_tasks(&mut rules, Vec::new(), &[21]), "-site");
+    let changes = locate_peer(&mut rules, 2, /* is_in_other_site */ true);
+    expect_changes(&changes, &["service-4096-5: 2 targets"]);
+    expect_chains(changes, "");
+}
+
 #[test]
 fn the_change_of_one_task_does_not_grow_with_the_service() {
     let mut rules = create_rules();

@@ -33,6 +33,7 @@ impl ViewChange {
     /// concern every entry, such as the settings of a network.
     pub(crate) fn between(old: &ClusterView, new: &ClusterView) -> Option<Self> {
         let ClusterView {
+            node,
             networks,
             cni_networks,
             services,
@@ -45,6 +46,7 @@ impl ViewChange {
             host_routes,
         } = new;
         if !old.networks.keys().eq(networks.keys())
+            || old.node != *node
             || old.cni_networks != *cni_networks
             || old.taken_ports != *taken_ports
             || old.relay_partners != *relay_partners

@@ -53,6 +53,7 @@ pub(super) fn read_peer(peer: &v1::NetworkPeer) -> Option<(NodeId, PeerNode)> {
         keys: peer.wireguard_key.parse().ok(),
         way: read_way(peer),
         awaits_encryption: peer.awaits_encryption,
+        is_in_other_site: peer.is_in_other_site,
         translated_address: peer.translated_address.parse().ok(),
         route_mtu: None,
     };
@@ -107,6 +108,7 @@ pub(super) fn read_service(message: v1::ServiceEndpoint) -> Option<(ServiceId, S
         networks: message.networks.into_iter().map(read_service_network).collect::<Option<_>>()?,
         ports: message.ports.into_iter().map(read_port).collect::<Option<_>>()?,
         local: message.local,
+        near: message.near,
         is_preview: message.is_preview,
         fixed_networks: message.fixed_networks,
         route_digest: message.route_digest,

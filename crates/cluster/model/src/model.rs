@@ -216,7 +216,7 @@ pub use scaling::{Activity, ScalePolicy, ScalingChange, ScalingHistory, ScalingO
 pub use schedule::{Execution, ExecutionState, KEPT_EXECUTIONS, Overlap, Schedule};
 pub use service::{
     CONTAINER_NAME_LABEL, EndpointMode, Mode, RUN_STACK, Run, Service, ServiceName, ServiceSpec,
-    TemplateVersion, is_declared,
+    TemplateVersion, TrafficPolicy, is_declared,
 };
 pub use shared_namespaces::SharedNamespaces;
 pub use source::{

@@ -108,6 +108,21 @@ pub struct Server {
     /// Its names, if the agent knows them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub label: Option<TaskLabel>,
+    /// Set if its service prefers near tasks. A proxy that does not know this field uses all tasks alike.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub proximity: Option<Proximity>,
+}
+
+/// Place of a task, as seen from a node. The nearest place is the greatest value.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Proximity {
+    /// In another site, or at an unknown place.
+    #[default]
+    Anywhere,
+    /// On another node of the same site.
+    Site,
+    /// On the same node.
+    Node,
 }
 
 /// Names of a task, for the access log and the history of routes.

@@ -5,12 +5,14 @@
 //! * [`rule`]: conditions that select the requests of a route; [`host`]: host names
 //! * [`step`]: what middlewares do with a request; [`tls`]: settings for handshakes
 //! * [`table`]: all routes of a cluster; [`control`]: messages between an agent and its proxy
+//! * [`attempts`]: the order in which a request tries tasks
 //!
 //! Programs of different versions exchange tables and messages as JSON, so a new field needs a default.
 
 // This crate is pure; see clippy.toml.
 #![cfg_attr(not(test), deny(clippy::disallowed_macros, clippy::disallowed_methods, clippy::disallowed_types))]
 
+pub mod attempts;
 pub mod control;
 pub mod host;
 pub mod labels;

@@ -33,6 +33,10 @@ pub struct Table {
     /// Task at each address of a [`Reach::Nodes`], in the same order, by the service's id.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub host_tasks: BTreeMap<u64, Vec<TaskLabel>>,
+    /// Id of the node at each address of a [`Reach::Nodes`], in the same order, for the services that prefer
+    /// near tasks.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub near_hosts: BTreeMap<u64, Vec<u64>>,
     /// Names of the nodes with tasks of a global service, by their ids. Such a task is named after its node.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub node_names: BTreeMap<u64, String>,

@@ -31,7 +31,7 @@ use wharf_proto::v1::{
     RelayPartners, ServiceEndpoint, ServiceNetwork, VersionPort,
 };
 use wharf_replicated::{
-    peer_paths::{PeerPath, Protection, choose_protection},
+    peer_paths::{PeerPath, Protection, choose_protection, share_site},
     state::{State, select_route_labels},
 };
 
@@ -89,6 +89,7 @@ impl NetworkUpdates {
         update.gone_services = Vec::new();
         tasks.gone = Vec::new();
         update.full = true;
+        update.node = self.node.to_string();
         update.isolation = context
             .state
             .find_isolation(self.node)
@@ -268,6 +269,7 @@ impl NetworkUpdates {
             let awaits_encryption = protection == Protection::Pending;
             Some(NetworkPeer {
                 awaits_encryption,
+                is_in_other_site: !share_site(own, peer),
                 subnet: subnet.to_string(),
                 // Only the packet filter rules for published ports need these.
                 addresses: if is_ingress { peer.description.addresses.clone() } else { Vec::new() },
@@ -373,6 +375,7 @@ impl NetworkUpdates {
             route_digest: digest_routes(&service.spec),
             allowed_sources: encode_allowed_sources(&allowed_sources),
             local: service.spec.local_traffic,
+            near: service.spec.near_traffic,
             // A preview is the stack of a Git branch. Other stacks find its services only by their full
             // names.
             is_preview: state.find_source_of_preview(&service.name.stack).is_some(),

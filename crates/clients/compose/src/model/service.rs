@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use wharf_model::{AllowedSources, Condition, ContainerSpec, Dependency, ImagePolicy, LogDriver, PullPolicy};
+use wharf_model::{
+    AllowedSources, Condition, ContainerSpec, Dependency, ImagePolicy, LogDriver, PullPolicy, TrafficPolicy,
+};
 
 use super::{Build, Deploy, FileUse, Healthcheck, Mount, NetworkMode, Port, Tmpfs};
 
@@ -61,8 +63,8 @@ pub struct Service {
     pub tmpfs: Vec<Tmpfs>,
     /// Entries of `volumes:`.
     pub volumes: Vec<Mount>,
-    /// Nodes forward connections to tasks on the same node, if there are any (`x-wharf-traffic: local`).
-    pub local_traffic: bool,
+    /// Tasks that nodes prefer (`x-wharf-traffic`).
+    pub traffic: TrafficPolicy,
     /// Whether a new image takes a restore point, if the file says so (`x-wharf-restore-point`).
     pub restore_point: Option<bool>,
     /// Addresses that may connect to the published ports (`x-wharf-allow`).

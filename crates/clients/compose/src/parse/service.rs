@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use wharf_model::{ContainerSpec, FileKind, PullPolicy};
+use wharf_model::{ContainerSpec, FileKind, PullPolicy, TrafficPolicy, keywords::Keyword};
 
 use super::field::{Field, Object};
 use super::{
@@ -132,7 +132,7 @@ pub(super) fn parse_service(
         stop_grace_period: object.parse("stop_grace_period", report, Field::parse_duration),
         tmpfs,
         volumes,
-        local_traffic: object.parse("x-wharf-traffic", report, parse_traffic),
+        traffic: object.parse("x-wharf-traffic", report, parse_traffic),
         restore_point: object.parse("x-wharf-restore-point", report, Field::parse_boolean),
     })
 }
@@ -225,9 +225,9 @@ fn parse_published_ports(field: &Field<'_>, network: &NetworkMode, report: &mut 
     Vec::new()
 }
 
-/// Parses `x-wharf-traffic`. Returns whether a node forwards connections to its own tasks, if it has any.
-fn parse_traffic(field: &Field<'_>, report: &mut Report) -> bool {
-    field.parse_choice(report, &[("cluster", false), ("local", true)]).unwrap_or(false)
+/// Parses `x-wharf-traffic`.
+fn parse_traffic(field: &Field<'_>, report: &mut Report) -> TrafficPolicy {
+    field.parse_choice(report, TrafficPolicy::KEYWORDS).unwrap_or_default()
 }
 
 /// Parses the ports that a container listens on: `80`, `8000-8010`, `53/udp`. They are for information only.

@@ -67,7 +67,7 @@ impl Print for Service {
             .with("x-wharf-csi", &container.csi_driver)
             .with_set("x-wharf-disposable", &Vec::from_iter(container.disposable_paths.iter().cloned()))
             .with("x-wharf-restore-point", &self.restore_point)
-            .with_text("x-wharf-traffic", self.local_traffic.then_some("local"))
+            .with_set_text("x-wharf-traffic", &self.traffic)
             .with("x-wharf-update", &self.image_policy)
             .into()
     }

@@ -26,7 +26,7 @@ services:
     image: a
     networks: [front]
     network_mode: host
-    x-wharf-traffic: near
+    x-wharf-traffic: site
   five:
     image: a
     ports:

@@ -32,7 +32,7 @@ const MEANINGS: &[(&str, &str)] = &[
     ("x-wharf-route.password_secret", "Name of the secret with the password that visitors must enter."),
     (
         "x-wharf-traffic",
-        "With `local`, a node forwards a published port only to its own tasks, if it has any.",
+        "With `near`, a node prefers its own tasks, then its site's. With `local`, its own for ports.",
     ),
     (
         "x-wharf-allow",

@@ -88,10 +88,14 @@ impl Routing {
                     name: state.task_name(task),
                     stack: stack.to_owned(),
                 };
-                Some((node.description.address.parse::<Ipv4Addr>().ok()?, (task.template_version, label)))
+                let address = node.description.address.parse::<Ipv4Addr>().ok()?;
+                Some((address, task.template_version, label, node.id.0))
             });
-            let (addresses, (versions, labels)): (Vec<Ipv4Addr>, (Vec<u64>, Vec<TaskLabel>)) =
-                servers.unzip();
+            let (addresses, versions, labels, nodes): (Vec<Ipv4Addr>, Vec<u64>, Vec<TaskLabel>, Vec<u64>) =
+                servers.collect();
+            if service.spec.near_traffic {
+                self.table.near_hosts.insert(service.id.0, nodes);
+            }
             self.table.host_tasks.insert(service.id.0, labels);
             self.table.host_versions.insert(service.id.0, versions);
             Reach::Nodes(addresses)

@@ -501,3 +501,14 @@ fn a_proxy_without_a_subnet_keeps_its_route_to_the_network_of_a_node() {
     let path = find_plain_path(&world.state, list_task_nodes(&world.state, world.service("shop/web")));
     assert_eq!(path.map(|path| path.describe_remedy()), Some("remove networks that nothing uses"));
 }
+
+#[test]
+fn each_failure_leads_a_request_further_out_and_near_tasks_take_turns() {
+    use wharf_routes::attempts::list_candidates;
+    use wharf_routes::control::Proximity::{Anywhere, Node, Site};
+    let ranked = [(Node, 'n'), (Site, 's'), (Site, 't'), (Anywhere, 'x'), (Anywhere, 'y')];
+    let order = |failures, turn| -> String { list_candidates(&ranked, failures, turn).collect() };
+    assert_eq!([order(0, 0), order(0, 1)], ["nstxy", "ntsyx"]);
+    assert_eq!([order(1, 0), order(2, 1), order(3, 0)], ["stxyn", "tsyxn", "xynst"]);
+    assert_eq!(list_candidates(&ranked[3..], 1, 3).collect::<String>(), "yx");
+}

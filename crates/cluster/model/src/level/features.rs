@@ -486,6 +486,8 @@ impl Level {
 impl Level {
     /// Nodes of one site encrypt their traffic too, unless their network is private.
     pub const ENCRYPTION_WITHIN_SITE: Level = Level::TENTH;
+    /// A service can prefer the tasks of the sender's node and site.
+    pub const NEAR_TRAFFIC: Level = Level::TENTH;
 }
 
 /// Features of level 10 for queries about the past.

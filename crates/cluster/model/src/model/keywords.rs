@@ -6,7 +6,8 @@ use super::{
     DeploymentState, DesiredState, Distance, EndpointMode, ExecutionState, FailureAction, FileKind,
     HolderRole, IpcMode, JoinRole, LogDriver, MessageKind, NetworkDriver, NetworkMode, NodeState, Order,
     Overlap, PeerPath, PluginScope, PortMode, Propagation, Protocol, PullPolicy, RebalanceGoal,
-    RestartCondition, RestartOrigin, RolloutState, Strategy, Submounts, TaskState, TroubleCause,
+    RestartCondition, RestartOrigin, RolloutState, Strategy, Submounts, TaskState, TrafficPolicy,
+    TroubleCause,
 };
 use std::fmt;
 
@@ -139,6 +140,10 @@ keywords!(
 keywords!(
     EndpointMode, Some(EndpointMode::Vip),
     EndpointMode::Vip => "vip", EndpointMode::Dnsrr => "dnsrr",
+);
+keywords!(
+    TrafficPolicy, Some(TrafficPolicy::Cluster),
+    TrafficPolicy::Cluster => "cluster", TrafficPolicy::Local => "local", TrafficPolicy::Near => "near",
 );
 keywords!(
     RestartCondition, Some(RestartCondition::Any),

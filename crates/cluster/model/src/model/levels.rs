@@ -271,6 +271,7 @@ impl ServiceSpec {
             endpoint_mode: _,
             scale,
             local_traffic,
+            near_traffic,
             allowed_sources,
             restart_origin,
             run,
@@ -282,6 +283,9 @@ impl ServiceSpec {
             image_policy,
             author,
         } = self;
+        if *near_traffic {
+            return Level::NEAR_TRAFFIC.max(template.container.level());
+        }
         if !is_default(restart_origin) {
             return Level::DEFAULT_RESTARTS.max(template.container.level());
         }

@@ -97,6 +97,9 @@ pub struct ServiceSpec {
     /// accepted the connection, if that node has a task of the service.
     #[serde(skip_serializing_if = "is_default")]
     pub local_traffic: bool,
+    /// True for [`TrafficPolicy::Near`]. Stored data has only the flag above, so each policy has its own.
+    #[serde(skip_serializing_if = "is_default")]
+    pub near_traffic: bool,
     /// Addresses that may connect to its published ports. They are not in the template, so that a change
     /// replaces no task and a rollback does not remove them.
     #[serde(skip_serializing_if = "is_default")]
@@ -135,6 +138,18 @@ pub struct ServiceSpec {
 }
 
 impl ServiceSpec {
+    /// Returns the tasks that nodes prefer.
+    #[must_use]
+    pub fn traffic_policy(&self) -> TrafficPolicy {
+        if self.near_traffic {
+            TrafficPolicy::Near
+        } else if self.local_traffic {
+            TrafficPolicy::Local
+        } else {
+            TrafficPolicy::Cluster
+        }
+    }
+
     /// Returns whether this is a job that runs by a schedule or on request, instead of when it is created or
     /// changed.
     #[must_use]
@@ -233,6 +248,19 @@ pub enum EndpointMode {
     Vip,
     /// Addresses of its tasks.
     Dnsrr,
+}
+
+/// Tasks that a node prefers for the connections to a service (`x-wharf-traffic`).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum TrafficPolicy {
+    /// All tasks get the same share.
+    #[default]
+    Cluster,
+    /// Published ports lead to the node's own tasks, if it has any.
+    Local,
+    /// Published ports, virtual IPs, names and routes lead to the node's own tasks, or else to those of its
+    /// site, or else to all.
+    Near,
 }
 
 /// Service as stored by the cluster.

@@ -12,7 +12,8 @@ use super::{
 use serde_json::Value;
 use std::collections::BTreeMap;
 use wharf_model::{
-    Condition, Dependency, FileUse, HealthTest, Mode, MountKind, ServiceSpec, SourceRule, ids::Millis,
+    Condition, Dependency, FileUse, HealthTest, Mode, MountKind, ServiceSpec, SourceRule, TrafficPolicy,
+    ids::Millis,
 };
 
 /// Settings of a service, by name.
@@ -138,6 +139,8 @@ const CUSTOM_FORMATS: &[&str] = &[
     "/depends_on",
     "/allowed_sources",
     "/restart_origin",
+    "/local_traffic",
+    "/near_traffic",
     "/template/restarted",
     "/template/placement/constraints",
     "/template/placement/preferences",
@@ -228,6 +231,9 @@ fn add_texts(spec: &ServiceSpec, settings: &mut Settings) {
     let mut add_text = |name: &str, value: String| {
         settings.insert(name.to_owned(), Setting::Text(value));
     };
+    if spec.traffic_policy() != TrafficPolicy::Cluster {
+        add_text("x-wharf-traffic", spec.traffic_policy().to_string());
+    }
     for (name, dependency) in &spec.depends_on {
         add_text(&format!("depends_on.{name}"), format_condition(*dependency));
     }

@@ -2,7 +2,8 @@
 //!
 //! * A `Server` is one task at one port.
 //! * A `Pool` contains the servers among which a route distributes its requests by round robin. Routes with
-//!   the same services and port share a pool.
+//!   the same services and port share a pool. If these services prefer near tasks, it takes the nearest ones
+//!   first.
 //! * `Pools` contains all pools, and updates them when the agent reports other healthy tasks. It holds only
 //!   weak references, so a pool is dropped with its last route and request.
 //!
@@ -10,6 +11,7 @@
 //! only a share of the requests.
 
 use std::{
+    cmp::Reverse,
     collections::{BTreeSet, HashMap},
     hash::{DefaultHasher, Hash, Hasher},
     net::{Ipv4Addr, SocketAddrV4},
@@ -22,7 +24,8 @@ use std::{
 
 use parking_lot::{Mutex, RwLock};
 use wharf_routes::{
-    control::{self, CONSOLE_SOCKET, CanaryCounters, Servers, TaskLabel},
+    attempts::list_candidates,
+    control::{self, CONSOLE_SOCKET, CanaryCounters, Proximity, Servers, TaskLabel},
     table::{self, CONSOLE_SERVICE, Scheme},
 };
 
@@ -66,6 +69,9 @@ pub(crate) struct Server {
     /// True for the agent's socket for the console, which has no address.
     pub(super) is_console: bool,
     pub(super) sockets: Arc<OpenSockets>,
+    /// True for a canary that is further away than the tasks of the old version that get this node's
+    /// requests.
+    pub(super) is_distant_canary: AtomicBool,
     is_removed: AtomicBool,
     /// Time of the last failed attempt to connect.
     failed: Mutex<Option<Instant>>,
@@ -95,6 +101,7 @@ impl Server {
             source,
             scheme: key.scheme,
             sockets: Arc::default(),
+            is_distant_canary: AtomicBool::new(false),
             is_removed: AtomicBool::new(false),
             failed: Mutex::default(),
             connections: (0..threads).map(|_| Mutex::default()).collect(),
@@ -138,7 +145,8 @@ impl Server {
 #[derive(Default)]
 pub(crate) struct Pool {
     pub(super) demand: super::demand::Demand,
-    servers: RwLock<Vec<Arc<Server>>>,
+    /// Tasks with their places, the nearest first.
+    servers: RwLock<Vec<(Proximity, Arc<Server>)>>,
     /// Tasks of a new version that get a share of the requests. They are not among `servers`.
     pub(super) canaries: RwLock<Vec<Canaries>>,
     /// Counter for round robin.
@@ -155,18 +163,18 @@ impl Pool {
         if failures >= servers.len() {
             return None;
         }
-        let (before, after) = servers.split_at(self.next.fetch_add(1, Relaxed) % servers.len());
+        let turn = self.next.fetch_add(1, Relaxed);
         // Only the first attempt goes to the task of a sticky cookie.
         if failures == 0
             && let Some(id) = preferred
-            && let Some(server) = servers.iter().find(|server| server.id == id)
+            && let Some((_, server)) = servers.iter().find(|(_, server)| server.id == id)
             && !server.has_failed()
         {
             return Some(server.clone());
         }
-        let mut round_robin = after.iter().chain(before);
+        let candidates = || list_candidates(&servers, failures, turn);
         // If all tasks have failed recently, the one whose turn it is gets the request anyway.
-        round_robin.find(|server| !server.has_failed()).or(after.first()).cloned()
+        candidates().find(|server| !server.has_failed()).or_else(|| candidates().next()).cloned()
     }
 
     pub(super) fn is_changing(&self) -> bool {
@@ -175,7 +183,7 @@ impl Pool {
 
     /// Returns all tasks, also the canaries.
     fn list_servers(&self) -> Vec<Arc<Server>> {
-        let mut all = self.servers.read().clone();
+        let mut all: Vec<_> = self.servers.read().iter().map(|(_, server)| server.clone()).collect();
         for canaries in self.canaries.read().iter() {
             all.extend_from_slice(&canaries.servers);
         }
@@ -206,10 +214,19 @@ impl Pool {
             version: 0,
             canary: None,
             label: None,
+            proximity: None,
         });
         let tasks = key.services.iter().flat_map(|service| {
             tasks_by_service.get(service).into_iter().flatten().map(move |task| (*service, task))
         });
+        // In a pool that it shares with an ordinary service, a near service would take all requests.
+        let is_ranked = tasks.clone().all(|(_, task)| task.proximity.is_some());
+        let locate = |task: &control::Server| match task.proximity {
+            Some(proximity) if is_ranked => proximity,
+            _ => Proximity::Anywhere,
+        };
+        let ordinary = tasks.clone().filter(|(_, task)| task.canary.is_none());
+        let nearest = ordinary.map(|(_, task)| locate(task)).max().unwrap_or_default();
         for (service, task) in tasks.chain(console_task.iter().map(|task| (CONSOLE_SERVICE, task))) {
             let port = key.find_port(service, task.version).choose(task.exposed_port);
             let address = SocketAddrV4::new(task.address, port);
@@ -220,11 +237,13 @@ impl Pool {
                 Arc::new(Server::new(key, address, task.source, threads))
             };
             server.label.write().clone_from(&task.label);
+            server.is_distant_canary.store(task.canary.is_some() && locate(task) < nearest, Relaxed);
             match task.canary {
                 Some(share) => canary_stats.add(&mut canaries, service, share, server),
-                None => servers.push(server),
+                None => servers.push((locate(task), server)),
             }
         }
+        servers.sort_by_key(|(proximity, _)| Reverse(*proximity));
         if has_new || !previous_servers.is_empty() {
             *self.changing_until.lock() =
                 Some(Instant::now() + if servers.is_empty() { REPLACEMENT_TIME } else { START_TIME });
@@ -278,7 +297,7 @@ impl Pools {
         self.agent_seen.elapsed() > AGENT_TIME
             && self.list_live().any(|(_, pool)| {
                 let servers = pool.servers.read();
-                !servers.is_empty() && servers.iter().all(is_gone)
+                !servers.is_empty() && servers.iter().all(|(_, server)| is_gone(server))
             })
     }
 

@@ -39,6 +39,7 @@ fn a_task_is_named_only_in_its_own_stack_and_health_checks_are_not_logged() {
             version: 0,
             canary: None,
             label: Some(label),
+            proximity: None,
         };
         bench.call(&Request::SetServers([(1, vec![server])].into()), &[]);
     };

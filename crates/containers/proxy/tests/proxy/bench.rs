@@ -88,6 +88,7 @@ impl Bench {
             version: 0,
             canary: None,
             label: None,
+            proximity: None,
         });
         self.call(&Request::SetServers([(1, servers.collect())].into()), &[]);
     }

@@ -35,6 +35,7 @@ fn a_canary_gets_its_share_of_requests_or_of_new_sessions() {
             version: 0,
             canary: None,
             label: None,
+            proximity: None,
         };
         let canary = Some(CanaryShare { update, percent: 20 });
         let new = Server {
@@ -44,6 +45,7 @@ fn a_canary_gets_its_share_of_requests_or_of_new_sessions() {
             version: 0,
             canary,
             label: None,
+            proximity: None,
         };
         bench.call(&Request::SetServers([(1, vec![old, new])].into()), &[]);
     };

@@ -11,6 +11,7 @@ mod http1;
 mod http2;
 mod limits;
 mod load;
+mod near;
 mod routes;
 mod sleeping;
 mod waits;

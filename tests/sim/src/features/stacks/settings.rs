@@ -282,6 +282,7 @@ impl Draft<'_> {
             spec.labels.extend(spec.template.container.labels.remove_entry(ROUTE_LABEL));
         }
         spec.local_traffic = !spec.template.container.ports.is_empty() && self.rng.chance(0.5);
+        spec.near_traffic = has_route && !spec.local_traffic;
         let is_host = self.role == Role::Cache && self.has(Role::Sidecar);
         if self.rng.chance(0.55) && !is_host {
             let target = self.rng.index(3);

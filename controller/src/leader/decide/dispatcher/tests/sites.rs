@@ -196,3 +196,21 @@ fn a_broken_path_informs_no_other_node_and_a_lost_node_changes_no_description() 
     assert_eq!(cluster.state.node(nodes[0]).unwrap().description.unreached_nodes, [nodes[1]]);
     assert_eq!(cluster.take_messages(nodes[1]), []);
 }
+
+#[test]
+fn nodes_learn_which_peers_are_near_and_keep_encrypting() {
+    let (mut cluster, _) = start_cluster(0);
+    let nodes = ["10.0.0.1", "10.0.0.2", "10.0.0.3"].map(|address| add_node(&mut cluster, address, ""));
+    for (node, site) in nodes.into_iter().zip(["east", "east", "west"]) {
+        cluster.place(node);
+        name_site(&mut cluster, node, site);
+    }
+    let take_distant_peers = |cluster: &mut TestCluster| -> Vec<String> {
+        assert_eq!(take_protections(cluster, nodes[0]), ["encrypted", "encrypted"]);
+        let distant = cluster.peers[&nodes[0]].iter().filter(|peer| peer.is_in_other_site);
+        distant.map(|peer| peer.node.clone()).collect()
+    };
+    assert_eq!(take_distant_peers(&mut cluster), [nodes[2].to_string()]);
+    name_site(&mut cluster, nodes[0], "west");
+    assert_eq!(take_distant_peers(&mut cluster), [nodes[1].to_string()]);
+}
