@@ -48,6 +48,9 @@ fn previous_agents_work_when_left_behind_or_after_a_downgrade() {
     replace_agent(&mut cluster, 1, program_directory());
     cluster.restart_registry();
 
+    // The previous agents and proxies do not know this value, and have to keep serving.
+    cluster.apply(&format!("{}    x-wharf-traffic: near\n", WEB.replace("IMAGE", &image)));
+
     // a1 is left behind. It builds the image of all workers.
     let dockerfile = format!("FROM {image}\nRUN echo built >/built\n");
     write_project(&cluster, "image", &[("Dockerfile", &dockerfile)]);
