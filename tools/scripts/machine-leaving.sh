@@ -13,8 +13,14 @@ test_growth() {
     check "the third machine brings three controllers" count controllers '"role": "\(voter\|leader\)"' 3
     check "status has no hint any more" status_omits 'would stop the cluster'
 
-    succeed wharf machine rm mb --force --yes
+    run_on ma rm -rf /var/lib/wharf/registry
+    succeed wharf machine add ann@ma --yes
+    succeed wharf machine rm mb --force --dry-run
+    expect "first: offer to start a controller on ma"
+    succeed wharf machine rm mb --controller-to ma --force --yes
     reject 'node activate'
+    equals "a free machine has taken the place of the controller" "$(wharf get controllers -o name | sort | xargs)" "ma mc md"
+    succeed wharf machine rm ma --force --yes
     check "status names both of two controllers" status_says 'the loss of m[cd] or m[cd] would stop the cluster'
     succeed run_on mb sh -c 'iptables -S INPUT && cat /etc/iptables/rules.v4'
     reject wharf

@@ -95,6 +95,9 @@ pub struct RemoveMachine {
     /// Name of the node, or the machine as ssh names it
     #[arg(value_name = "NODE")]
     pub machine: String,
+    /// First start a controller on this node, in place of the machine's controller
+    #[arg(long, value_name = "NODE")]
+    pub controller_to: Option<String>,
     /// First move the volumes that services use to other nodes
     #[arg(long)]
     pub volumes: bool,

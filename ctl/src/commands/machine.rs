@@ -40,8 +40,17 @@ pub(super) async fn run<'a>(
         MachineCommand::Command(JoinCommand { from, cloud_init }) => {
             join_command::print(open_client()?, &options::JoinCommand { from, cloud_init }).await
         }
-        MachineCommand::Rm(RemoveMachine { machine, volumes, at_once, force, dry_run, yes }) => {
-            let args = options::RemoveMachine { machine, volumes, at_once, force, dry_run, yes };
+        MachineCommand::Rm(RemoveMachine {
+            machine,
+            controller_to,
+            volumes,
+            at_once,
+            force,
+            dry_run,
+            yes,
+        }) => {
+            let args =
+                options::RemoveMachine { machine, controller_to, volumes, at_once, force, dry_run, yes };
             Box::pin(remove::remove(open_client(), &args, &steps)).await
         }
     }

@@ -19,7 +19,7 @@
 //! machine creates it.
 
 pub(super) mod addresses;
-mod controllers;
+pub(super) mod controllers;
 mod earlier;
 mod encryption;
 mod first;

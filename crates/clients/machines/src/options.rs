@@ -51,6 +51,8 @@ pub struct JoinCommand {
 pub struct RemoveMachine {
     /// Name of the node, or the machine as ssh names it.
     pub machine: String,
+    /// Node that gets a controller before the machine's controller leaves.
+    pub controller_to: Option<String>,
     /// First moves the volumes that services use.
     pub volumes: bool,
     /// Stops all tasks together, and does not wait for their successors.

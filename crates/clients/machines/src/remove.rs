@@ -3,7 +3,8 @@
 //! 1. Verify that the machine is the member that it claims to be.
 //! 2. Print the plan. Refuse if data would be left behind or tasks would stay down ("losses"), unless
 //!    `--force` is given.
-//! 3. Drain its node, remove its controller, and then remove its node. Close the others' firewalls for it.
+//! 3. Start a controller on a free machine, if the user wants that (`successor`). Drain the node, remove the
+//!    controller, and then remove the node. Close the others' firewalls for the machine.
 //! 4. Check that the cluster works without the machine, and only then delete the machine's data.
 //!
 //! The machine keeps its certificates until the last step, so that a second run finds what is left to do. The
@@ -14,6 +15,7 @@
 
 mod last;
 mod registry_identity;
+mod successor;
 
 use crate::{
     checks,
@@ -38,6 +40,7 @@ use crate::{
 };
 use registry_identity::revoke_registry;
 use std::time::Duration;
+use successor::Successor;
 use tokio::time::{Instant, sleep};
 use wharf_client::{removals::list_losses, rollout::is_final};
 use wharf_model::{NodeState, ids::Timestamp};
@@ -99,6 +102,8 @@ pub async fn remove(
         return last::end_cluster(client, args, &machine, &members, cluster_steps).await;
     }
 
+    let successor = Successor::find(&members, controller, args.controller_to.as_deref())?;
+
     // Print the plan for the node, the controller and the registry.
     let mut losses = Vec::new();
     if let Some(node) = node {
@@ -110,7 +115,7 @@ pub async fn remove(
         losses = list_obstacles(cluster_steps, client, node, args.volumes, /* prints_spares */ true).await?;
     }
     if let Some(controller) = controller {
-        print_controller_plan(controller, &members)?;
+        print_controller_plan(controller, &members, successor.as_ref(), args.yes)?;
     }
     let registry_address = node
         .and_then(|node| node.description.as_ref())
@@ -134,7 +139,7 @@ pub async fn remove(
     if args.dry_run {
         return Ok(());
     }
-    confirm(&format!("Remove {}?", shell.name), args.yes).await?;
+    confirm_and_start_successor(client, &members, shell, successor, args.yes).await?;
 
     let mut shortfalls = Vec::new();
     let steps = async {
@@ -177,6 +182,24 @@ pub async fn remove(
     kept.lines().try_for_each(|line| print_sentence(&format!("{}: {line}", shell.name)))?;
     close_own_ports(shell).await;
     print_line(&format!("{} has left the cluster{}", shell.name, shortfalls::summarize_impact(&shortfalls)))
+}
+
+/// Asks the questions of a removal, and then starts the controller that takes the place of the machine's.
+async fn confirm_and_start_successor(
+    client: &Client,
+    members: &Members,
+    leaving: &Shell,
+    successor: Option<Successor<'_>>,
+    yes: bool,
+) -> Result<()> {
+    let chosen = match successor {
+        Some(successor) => successor.choose(members, yes).await?,
+        None => None,
+    };
+    confirm(&format!("Remove {}?", leaving.name), yes).await?;
+    let Some(machine) = chosen else { return Ok(()) };
+    let started = crate::add::controllers::start_on_machine(client, members, &machine).await;
+    started.map_err(|failure| advise(failure, &format!("{} stays in the cluster", leaving.name)))
 }
 
 /// Returns the advice for a removal that fails from now on, and makes Ctrl+C print it.
@@ -224,8 +247,14 @@ async fn close_firewalls(former: Option<&Host>, members: &Members) {
     }
 }
 
-fn print_controller_plan(controller: &Controller, members: &Members) -> Result<()> {
-    let remark = if members.count_voters() == 3 && controller.role != "learner" {
+fn print_controller_plan(
+    controller: &Controller,
+    members: &Members,
+    successor: Option<&Successor<'_>>,
+    yes: bool,
+) -> Result<()> {
+    let is_replaced = successor.is_some_and(Successor::is_named);
+    let remark = if members.count_voters() == 3 && controller.role != "learner" && !is_replaced {
         "; the two others survive no further loss"
     } else {
         ""
@@ -233,7 +262,8 @@ fn print_controller_plan(controller: &Controller, members: &Members) -> Result<(
     print_sentence(&format!(
         "controller {}: remove, and delete its copy of the state{remark}",
         controller.name
-    ))
+    ))?;
+    successor.map_or(Ok(()), |successor| print_sentence(&successor.describe_plan(yes)))
 }
 
 /// Removes a controller from the cluster. The caller has checked that the other controllers are healthy.

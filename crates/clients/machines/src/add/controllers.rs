@@ -24,6 +24,7 @@ use crate::{
     steps::{POLL_INTERVAL, START_TIMEOUT, advise, run_all},
 };
 use tokio::time::{Instant, sleep};
+use wharf_proto::v1::Node;
 use wharf_replicated::trust::TRUST_LABEL;
 
 /// Returns the line of the plan about new controllers, or `None` if none will be started or offered.
@@ -142,6 +143,38 @@ async fn start_controllers(client: &Client, args: &AddMachines, added: Vec<Machi
         })?;
     }
     Ok(chosen.iter().map(|machine| machine.shell.name.clone()).collect())
+}
+
+/// Logs in to the machine of `node`, and checks that it can get a controller. Returns the machine, and the
+/// lines of the plan about its firewall.
+pub(crate) async fn prepare_machine(
+    members: &Members,
+    node: &Node,
+    destination: &str,
+) -> Result<(Machine, Vec<String>)> {
+    let machine = Machine::inspect(destination, &members.list_addresses()).await?;
+    let Machine { shell, facts } = &machine;
+    if members.find_node(facts) != Some(node) {
+        return Err(Failure::failed(format!("{} is not the machine of node {}", shell.name, node.name)));
+    }
+    // The controller of an earlier attempt occupies the ports itself.
+    if facts.find_id(CONTROLLER).is_none()
+        && let Some(obstacle) = find_obstacle(&shell.name, facts, members)
+    {
+        return Err(Failure::failed(obstacle));
+    }
+    let rules = find_gaps(&machine, members).map(|gaps| gaps.describe_plan()).unwrap_or_default();
+    Ok((machine, rules))
+}
+
+/// Starts a controller on a machine of [`prepare_machine`], and waits until it votes.
+pub(crate) async fn start_on_machine(client: &Client, members: &Members, machine: &Machine) -> Result<()> {
+    if let Some(gaps) = find_gaps(machine, members) {
+        reject_problems(&gaps.close(machine).await?)?;
+    }
+    join(client, machine).await?;
+    addresses::save_controllers(client).await?;
+    crate::account_rules::admit_accounts(client).await
 }
 
 /// Returns up to `count` machines that can run a controller.
