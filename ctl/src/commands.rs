@@ -115,9 +115,6 @@ async fn execute<'a>(
     match command {
         Command::Apply(args) => Box::pin(stacks::apply::apply(open_client, args, wait_timeout)).await,
         Command::Compose(args) => Box::pin(compose::run(open_client, &args, wait_timeout)).await,
-        Command::Plan(args) if !args.without_node.is_empty() => {
-            cluster::node_loss::plan(open_client()?, &args.without_node, args.output).await
-        }
         Command::Plan(args) => plan(open_client, &args).await,
         // With a subcommand, `wharf config` manages stored configs. Without a subcommand, it prints a Compose
         // file.

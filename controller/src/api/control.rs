@@ -167,7 +167,7 @@ implement_calls! {
         list_new_images(ListNewImagesRequest) -> v1::NewImages = outdated::list;
         set_image_updates(SetImageUpdatesRequest) -> v1::ImageUpdateSettings = image_settings::set;
         set_availability(SetAvailabilityRequest) -> WriteResponse = nodes::set_availability;
-        plan_node_loss(PlanNodeLossRequest) -> v1::NodeLossPlan = balance::plan_loss;
+        plan_node_loss(PlanNodeLossRequest) -> v1::NodeLossPlan = plan::plan_node_loss;
         plan_rebalance(PlanRebalanceRequest) -> v1::RebalancePlan = balance::plan;
         rebalance(RebalanceRequest) -> v1::RebalanceResponse = balance::continue_plan;
         set_balance(SetBalanceRequest) -> v1::BalanceSettings = balance::set;

@@ -57,7 +57,9 @@ use crate::{
 };
 use requests::{RequestedStack, SpecRequest, list_inactive_services};
 use wharf_leader::{
-    data_effects::add_node_effects, intent::choose_kept_images, preview::preview_command,
+    data_effects::add_node_effects,
+    intent::choose_kept_images,
+    preview::{predict_state, preview_command},
     scaling::keep_scaled_numbers,
 };
 use wharf_model::StackSpec;
@@ -140,6 +142,29 @@ pub async fn plan_change(
     Ok(plan)
 }
 
+/// Returns the state in which the final `spec` of a stack has been applied.
+///
+/// # Errors
+/// If applying the stack would fail.
+pub(crate) async fn simulate_stack(
+    requester: &Requester<'_>,
+    state: &State,
+    spec: wharf_proto::v1::StackSpec,
+) -> Result<State, Status> {
+    let mut spec = Some(spec);
+    let inactive_services = list_inactive_services(spec.as_ref());
+    let project = StagedProject::take(requester, state, spec.as_mut())?;
+    let state = project.simulate_upload(requester, state)?;
+    let asked = SpecRequest { spec, changes: None, expected_version: None, inactive_services };
+    let spec = choose_final_stack(requester, &state, &project, asked, /* intent */ None)?.spec;
+    let predicted = run_preview(move || predict_state(&state, &spec)).await;
+    predicted.ok_or_else(describe_panic)?.map_err(convert_rejection)
+}
+
+fn describe_panic() -> Status {
+    Status::internal("the plan failed; see the logs of the controllers")
+}
+
 /// Checks a change, simulates it, and adds the notes. The plan still has all values. The simulation ends when
 /// this future is dropped.
 async fn create_plan(
@@ -191,9 +216,7 @@ async fn create_plan(
         }
         Ok((plan, data_effects))
     });
-    let simulated = simulated
-        .await
-        .ok_or_else(|| Status::internal("the plan failed; see the logs of the controllers"))?;
+    let simulated = simulated.await.ok_or_else(describe_panic)?;
     let (mut plan, data_effects) = simulated.map_err(|error| requester.confine_error(state, error))?;
     image_versions::name_builds(images, &moved_tags, &mut plan.changes).await;
     harms::add_harms(harms, &mut plan);

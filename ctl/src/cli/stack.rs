@@ -24,6 +24,16 @@ pub struct ComposeFileArgs {
     pub project_directory: Option<PathBuf>,
 }
 
+impl ComposeFileArgs {
+    /// Returns whether the command line has any of these options.
+    #[must_use]
+    pub fn is_given(&self) -> bool {
+        !(self.compose_files.is_empty() && self.env_files.is_empty() && self.profiles.is_empty())
+            || self.project_name.is_some()
+            || self.project_directory.is_some()
+    }
+}
+
 #[derive(Debug, Default, Args)]
 pub struct Apply {
     /// Apply only these services and their dependencies; all others stay as they are
@@ -74,12 +84,14 @@ pub enum ResolveImage {
 Examples:
   wharf plan -f stack.yaml
   wharf plan -f stack.yaml -o json
-  wharf plan --without-node a1      What would happen if a1 were lost")]
+  wharf plan --without-node a1                 What would happen if a1 were lost
+  wharf plan -f stack.yaml --without-node a1   The same, after applying the file")]
 pub struct Plan {
     #[command(flatten)]
     pub files: ComposeFileArgs,
-    /// Instead, show where the tasks of this node would go if it were lost; can be repeated
-    #[arg(long, value_name = "NODE", conflicts_with_all = ["compose_files", "project_name", "env_files", "profiles", "project_directory"])]
+    /// Show where the tasks of this node would go if it were lost: now, or with -f after the apply; can be
+    /// repeated
+    #[arg(long, value_name = "NODE")]
     pub without_node: Vec<String>,
     /// When to resolve image tags to digests; by default, services with data keep their digest
     #[arg(long, env = "WHARF_RESOLVE_IMAGE", value_name = "WHEN")]

@@ -8,7 +8,6 @@ pub(super) mod certificate;
 pub(super) mod context;
 pub(super) mod controller;
 pub(super) mod node;
-pub(super) mod node_loss;
 pub(super) mod notify;
 pub(super) mod proxy;
 pub(super) mod rebalance;

@@ -8,12 +8,15 @@ use crate::{
     core::propose::Committed,
     features::{
         plans::{self, Change, NodeImages},
+        rebalance::api::plan_loss,
         volume_jobs::check_deliveries,
     },
     leader::dispatcher::require_sessions,
 };
 use wharf_model::ids::RequestId;
-use wharf_proto::v1::{PlanStackRequest, PlanStackResponse, PlannedOmission};
+use wharf_proto::v1::{
+    NodeLossPlan, PlanNodeLossRequest, PlanStackRequest, PlanStackResponse, PlannedOmission,
+};
 use wharf_replicated::{command::Command, state::State};
 
 /// Returns what applying the requested spec would change, without changing anything.
@@ -30,6 +33,19 @@ pub(super) async fn plan_stack(
         return Box::pin(plans::plan_operation(&requester, &images, &state, operation)).await;
     }
     plans::plan_stack(&requester, &images, &state, request).await
+}
+
+/// Returns what the loss of nodes would do: now, or after the request's stack has been applied.
+pub(super) async fn plan_node_loss(
+    call: &Call,
+    request: PlanNodeLossRequest,
+) -> Result<NodeLossPlan, Status> {
+    let mut state = State::clone(&call.read_latest().await?.state);
+    let stack = request.stack.as_ref().map(|spec| spec.name.clone());
+    if let Some(spec) = request.stack {
+        state = Box::pin(plans::simulate_stack(&call.to_requester(), &state, spec)).await?;
+    }
+    plan_loss(call, &state, &request.nodes, stack.as_deref()).await
 }
 
 /// Returns what a change would do to `state`.

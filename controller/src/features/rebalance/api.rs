@@ -199,13 +199,15 @@ pub(crate) async fn set(call: &Call, request: v1::SetBalanceRequest) -> Result<v
 
 /// Simulates the loss of nodes. Returns what would happen to their tasks, to services that are asleep, and to
 /// the tasks that would be preempted to make room. A task is *stranded* if no other node could run it.
+/// `stack` is the name of a stack that only `state` has in this form.
 pub(crate) async fn plan_loss(
     call: &Call,
-    request: v1::PlanNodeLossRequest,
+    state: &State,
+    nodes: &[String],
+    stack: Option<&str>,
 ) -> Result<v1::NodeLossPlan, Status> {
-    let state = call.read_latest().await?.state;
-    let nodes = request.nodes.iter().map(|name| find_node(call, name)).collect::<Result<BTreeSet<_>, _>>()?;
-    let mut notes = describe_standby_losses(&state, &nodes);
+    let nodes = nodes.iter().map(|name| find_node(call, name)).collect::<Result<BTreeSet<_>, _>>()?;
+    let mut notes = describe_standby_losses(state, &nodes);
     for volume in state.volumes().filter(|volume| volume.data.has_reported_copies()) {
         let copies = state.list_copies(volume);
         let lost = copies.iter().filter(|copy| nodes.contains(&copy.node.id) && !copy.snapshot.is_empty());
@@ -215,7 +217,7 @@ pub(crate) async fn plan_loss(
         );
     }
     for node in state.nodes().filter(|node| !nodes.contains(&node.id)) {
-        let needed = wharf_problems::list_needed_programs(&state, node);
+        let needed = wharf_problems::list_needed_programs(state, node);
         notes.extend(
             needed.into_iter().map(|(_, text)| format!("node {} would remain, but {text}", node.name)),
         );
@@ -230,9 +232,29 @@ pub(crate) async fn plan_loss(
         new_node: task.new_node.unwrap_or_default(),
         reason: format!("preempted by {}", task.by),
     });
-    let lost = loss.tasks.into_iter().filter_map(|lost| convert_lost_task(&state, lost));
-    let sleepers = loss.sleepers.into_iter().map(|sleeper| convert_sleeper(&state, sleeper));
-    Ok(v1::NodeLossPlan { tasks: lost.chain(sleepers).chain(preempted).collect(), notes })
+    let lost = loss.tasks.into_iter().filter_map(|lost| convert_lost_task(state, lost));
+    let sleepers = loss.sleepers.into_iter().map(|sleeper| convert_sleeper(state, sleeper));
+    let unplaced = stack.into_iter().flat_map(|stack| list_unplaced_tasks(state, stack));
+    let tasks = unplaced.chain(lost).chain(sleepers).chain(preempted).collect();
+    Ok(v1::NodeLossPlan { tasks, notes, includes_stack: stack.is_some() })
+}
+
+/// Returns the tasks of a stack that have no node even with all nodes.
+fn list_unplaced_tasks(state: &State, stack: &str) -> Vec<v1::TaskAfterLoss> {
+    let mut tasks = Vec::new();
+    for service in state.services_of(stack) {
+        for (version, reason) in
+            service.unplaced.iter().filter(|(version, _)| !service.waits.contains(version))
+        {
+            tasks.extend(state.unplaced_tasks_of(service.id, *version).map(|task| v1::TaskAfterLoss {
+                name: state.task_name(task),
+                stranded: true,
+                reason: format!("even before the loss: {reason}"),
+                ..v1::TaskAfterLoss::default()
+            }));
+        }
+    }
+    tasks
 }
 
 /// Describes what the loss means for a service that is asleep (scaled to zero while idle).

@@ -172,6 +172,15 @@ pub fn preview_command(
     Ok(after.map(|after| compare_states(state, &after, spec, &events)))
 }
 
+/// Returns the state in which `spec` has been applied, under the assumptions of [`preview`].
+///
+/// # Errors
+/// When the command would be rejected.
+pub fn predict_state(state: &State, spec: &StackSpec) -> Result<State, Rejection> {
+    let create = |spec| Command::ApplyStack { spec, expected_version: None };
+    Ok(simulate(state, spec, create, /* is_abandoned */ &|| false)?.unwrap_or_else(|| state.clone()))
+}
+
 /// Returns the effects of a command with these events, whose simulation has led to `after`.
 fn compare_states(state: &State, after: &State, spec: &StackSpec, events: &[Event]) -> Preview {
     let mut preview = Preview {

@@ -1,5 +1,6 @@
 //! `wharf plan`: shows what `wharf apply` would change.
 
+use super::node_loss;
 use crate::{
     cli::{Format, Plan},
     client::Client,
@@ -23,6 +24,14 @@ use wharf_client::{apply::Stack, plan::PlannedStack};
 /// # Errors
 /// If the Compose files are invalid, or a request fails.
 pub(crate) async fn plan<'a>(open_client: impl Fn() -> Result<&'a Client>, args: &Plan) -> Result<()> {
+    let lost = &args.without_node;
+    if !lost.is_empty() && !args.files.is_given() {
+        return node_loss::print(
+            &node_loss::fetch(open_client()?, lost, /* stack */ None).await?,
+            lost,
+            args.output,
+        );
+    }
     let stack = project::load_stack(&args.files, &[], project::Warnings::Shown)?;
     let client = open_client()?;
     let Stack { mut spec, project, mut intent, .. } = crate::decryption::decrypt_stack(client, stack).await?;
@@ -48,10 +57,18 @@ pub(crate) async fn plan<'a>(open_client: impl Fn() -> Result<&'a Client>, args:
     }
     pulled_images::add_to_intent(client, &mut spec, &mut intent)?;
     let intent = add_choices(intent, args.resolve_image, /* has_built */ false);
-    let PlannedStack { mut plan, .. } =
+    let PlannedStack { mut plan, spec: final_spec } =
         directories::plan_in_place(client, &spec, &intent, args.show_values).await?;
     plan.notes.extend(notes);
     add_restarts(client, &spec, &mut plan, has_failed_for_good).await?;
+    if !lost.is_empty() {
+        let loss = node_loss::fetch(client, lost, Some(final_spec)).await?;
+        if matches!(args.output, Format::Table | Format::Wide) {
+            print_plan(&spec.name, &plan)?;
+            output::print_line("")?;
+        }
+        return node_loss::print(&loss, lost, args.output);
+    }
     match args.output {
         Format::Table | Format::Wide => {
             print_plan(&spec.name, &plan).map(|()| mention_unbuilt_code(&plan, &project))
