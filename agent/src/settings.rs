@@ -32,6 +32,10 @@ pub struct Settings {
     pub mtu: Option<u32>,
     /// Labels of the machine.
     pub labels: BTreeMap<String, String>,
+    /// Memory in bytes that is kept for the system, if given.
+    pub system_memory: Option<u64>,
+    /// Billionths of a CPU that are kept for the system.
+    pub system_cpus: u64,
     /// Path of the program `wharf-shim`.
     pub shim: PathBuf,
     /// Additional OCI runtimes, as `NAME=/PATH`.

@@ -42,6 +42,8 @@ const MAX_TAKEN_PORTS: usize = 100;
 const MAX_CLOSED_RANGES: usize = 512;
 /// Maximum number of nodes that are reported as out of reach.
 const MAX_UNREACHED_NODES: usize = 20;
+/// Memory that is kept for the system, unless that is more than a quarter of the machine's.
+const DEFAULT_SYSTEM_MEMORY: u64 = 256 << 20;
 
 /// Describes this node as far as it is known before the agent's components run.
 pub fn describe_node(
@@ -59,6 +61,10 @@ pub fn describe_node(
         kernel: kernel.unwrap_or_default(),
         nano_cpus: u64::from(host.cpus) * 1_000_000_000,
         memory: host.memory,
+        system_reserve: Some(v1::Reservation {
+            nano_cpus: settings.system_cpus,
+            memory: settings.system_memory.unwrap_or(DEFAULT_SYSTEM_MEMORY.min(host.memory / 4)),
+        }),
         cgroups: host.cgroup_mode.to_string(),
         runtimes,
         labels: settings.labels.clone(),

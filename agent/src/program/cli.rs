@@ -11,7 +11,7 @@ use nix::unistd::geteuid;
 use wharf_identity::JoinToken;
 use wharf_image::{DiskThresholds, RegistrySettings};
 use wharf_runtime::logs::LogDriver;
-use wharf_units::{MAX_TEXT_BYTES, read_text};
+use wharf_units::{MAX_TEXT_BYTES, parse_bytes, parse_cpus, read_text};
 
 use crate::dns::process::DnsServerArgs;
 use crate::host::users::UsernsRemap;
@@ -91,6 +91,14 @@ pub struct Cli {
     /// Label of the machine (engine.labels.KEY in placement constraints); can be repeated
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse_key_value)]
     labels: Vec<(String, String)>,
+
+    /// Memory that is kept for the system and for Wharf's programs [default: 256M, at most a quarter]
+    #[arg(long, env = "WHARF_SYSTEM_MEMORY", value_name = "SIZE", value_parser = parse_bytes)]
+    system_memory: Option<u64>,
+
+    /// Processor time that is kept for the system and for Wharf's programs
+    #[arg(long, env = "WHARF_SYSTEM_CPUS", value_name = "CPUS", default_value = "0.1", value_parser = parse_cpus)]
+    system_cpus: u64,
 
     /// Additional OCI runtime that services can select, such as runc=/usr/sbin/runc; can be repeated
     #[arg(long = "runtime", value_name = "NAME=/PATH")]
@@ -336,6 +344,8 @@ impl Cli {
             advertise_address: self.advertise,
             mtu: self.mtu,
             labels: self.labels(),
+            system_memory: self.system_memory,
+            system_cpus: self.system_cpus,
             shim: self.shim()?,
             runtimes: self.runtimes.clone(),
             default_runtime: self.default_runtime.clone(),

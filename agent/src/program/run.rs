@@ -346,5 +346,17 @@ mod tests {
         assert_eq!((accepted.hostname.as_str(), accepted.address.as_str()), ("n1", "127.0.0.1"));
         assert_eq!(accepted.platform.os, "linux");
         assert!(accepted.nano_cpus > 0 && accepted.memory > 0 && !accepted.kernel.is_empty());
+
+        let find_reserve = |options: &[&str], memory: u64| {
+            let args = [&["wharf-agent", "--name", "n1"], options].concat();
+            let settings = Cli::try_parse_from(args).unwrap().settings().unwrap();
+            let mut host = HostFacts::detect().unwrap();
+            host.memory = memory;
+            let reserve = describe_node(&settings, &host, address, Vec::new()).system_reserve.unwrap();
+            (reserve.nano_cpus, reserve.memory)
+        };
+        assert_eq!(find_reserve(&[], 8 << 30), (100_000_000, 256 << 20));
+        assert_eq!(find_reserve(&[], 512 << 20), (100_000_000, 128 << 20));
+        assert_eq!(find_reserve(&["--system-memory", "1G", "--system-cpus", "0"], 2 << 30), (0, 1 << 30));
     }
 }

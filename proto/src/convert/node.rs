@@ -3,7 +3,9 @@
 use super::keywords::parse_keyword;
 use super::{Invalid, check_labels, device};
 use crate::{limits, v1};
-use wharf_model::{ClosedPorts, NodeDescription, Platform, PortRange, Protocol, keywords::Keyword};
+use wharf_model::{
+    ClosedPorts, NodeDescription, Platform, PortRange, Protocol, Reservation, keywords::Keyword,
+};
 
 impl From<&ClosedPorts> for v1::ClosedPorts {
     fn from(closed: &ClosedPorts) -> Self {
@@ -69,6 +71,7 @@ impl TryFrom<v1::NodeDescription> for NodeDescription {
             kernel: message.kernel,
             nano_cpus: message.nano_cpus,
             memory: message.memory,
+            system_reserve: message.system_reserve.unwrap_or_default().into(),
             runtimes: message.runtimes,
             labels: message.labels,
             version: message.version,
@@ -116,6 +119,8 @@ impl From<&NodeDescription> for v1::NodeDescription {
             kernel: node.kernel.clone(),
             nano_cpus: node.nano_cpus,
             memory: node.memory,
+            system_reserve: (node.system_reserve != Reservation::default())
+                .then(|| node.system_reserve.into()),
             cgroups: node.cgroups.keyword().to_owned(),
             runtimes: node.runtimes.clone(),
             labels: node.labels.clone(),

@@ -340,12 +340,7 @@ impl From<&TaskTemplate> for v1::TaskTemplate {
 
 impl From<v1::Resources> for Resources {
     fn from(message: v1::Resources) -> Self {
-        let reservation = |message: Option<v1::Reservation>| {
-            message.map_or_else(Reservation::default, |message| Reservation {
-                nano_cpus: message.nano_cpus,
-                memory: message.memory,
-            })
-        };
+        let reservation = |message: Option<v1::Reservation>| Reservation::from(message.unwrap_or_default());
         Resources {
             limits: reservation(message.limits),
             pids_limit: message.pids_limit,
@@ -361,6 +356,12 @@ impl From<&Resources> for v1::Resources {
             pids_limit: resources.pids_limit,
             reservations: Some(resources.reservations.into()),
         }
+    }
+}
+
+impl From<v1::Reservation> for Reservation {
+    fn from(message: v1::Reservation) -> Self {
+        Reservation { nano_cpus: message.nano_cpus, memory: message.memory }
     }
 }
 

@@ -40,6 +40,8 @@ impl Described for Node {
             .with("ADDRESS", machine.address)
             .with_wide("CPUS", format_cpus(machine.nano_cpus))
             .with_wide("MEMORY", format_bytes(machine.memory))
+            .with_wide("SYSTEM CPUS", format_cpus_of(machine.system_reserve))
+            .with_wide("SYSTEM MEMORY", format_memory_of(machine.system_reserve))
             .with_wide("RESERVED CPUS", format_part(reserved.nano_cpus, machine.nano_cpus, format_cpus))
             .with_wide("RESERVED MEMORY", format_part(reserved.memory, machine.memory, format_bytes))
             .with_wide("FREE CPUS", format_cpus_of(self.free))
@@ -60,6 +62,7 @@ impl Described for Node {
         let machine = self.description.clone().unwrap_or_default();
         let platform = machine.platform.unwrap_or_default();
         let reserved = self.reserved.unwrap_or_default();
+        let system = machine.system_reserve.unwrap_or_default();
         let (free, limits) = (self.free.unwrap_or_default(), self.limits.unwrap_or_default());
         let state = format!("{} since ", node_state(self));
         let message = format!(" {}", self.message);
@@ -80,6 +83,7 @@ impl Described for Node {
             .with("CNI lists", machine.conf_lists.join(", "))
             .with("Agent", machine.version)
             .with("Capacity", format_resources(machine.nano_cpus, machine.memory))
+            .with("For the system", format_resources(system.nano_cpus, system.memory))
             .with("Reserved", format_resources(reserved.nano_cpus, reserved.memory))
             .with("Free", format_resources(free.nano_cpus, free.memory))
             .with("Sum of limits", format_resources(limits.nano_cpus, limits.memory));

@@ -108,6 +108,23 @@ volumes:
     assert_eq!(cluster.run_line("plan --without-node a1 --without-node a2 -o name").lines().count(), 3);
     cluster.expect_refusal("plan --without-node a9", "there is no node a9");
 
+    // Each node has room for one of these tasks, and none for one that needs its system reserve.
+    let node = &cluster.read_json(&["get", "nodes"])[0];
+    let memory = node["description"]["memory"].as_u64().unwrap();
+    let free = node["free"]["memory"].as_u64().unwrap();
+    assert_eq!(free, memory - (memory / 4).min(256 << 20));
+    assert!(cluster.run_line("get nodes -o wide").contains("SYSTEM MEMORY"));
+    assert!(cluster.run_line("describe node a1").contains("For the system"));
+    for (replicas, bytes, stranded) in [(1, free, 0), (2, free, 1), (1, free + 1, 1)] {
+        let deploy = format!("{{replicas: {replicas}, resources: {{reservations: {{memory: {bytes}}}}}}}");
+        let text =
+            format!("name: large\nservices: {{app: {{image: {image}, restart: always, deploy: {deploy}}}}}");
+        let file = cluster.write_file("large.yaml", &text);
+        let names = cluster.run_line(&format!("plan -f {file} --without-node a2 -o name"));
+        assert_eq!(names.matches("large/app.").count(), stranded, "{replicas} of {bytes}: {names}");
+    }
+    assert!(!cluster.run_line("get services -o name").contains("large"));
+
     let before = cluster.running_tasks("shop/web");
     println!("{}", wait_for_plan(&cluster, "spreads its service more evenly"));
     assert!(cluster.run_line("rebalance shop/db").starts_with("no move would improve"));

@@ -54,9 +54,10 @@ pub(crate) fn convert_node(state: &State, node: &model::Node) -> v1::Node {
     // A missing program limits the node only while the cluster needs it, which its agent does not know.
     let needed = wharf_problems::list_needed_programs(state, node);
     description.limitations.extend(needed.into_iter().map(|(program, text)| (program.to_owned(), text)));
+    let capacity = node.description.find_task_capacity();
     let free = v1::Reservation {
-        nano_cpus: description.nano_cpus.saturating_sub(load.reserved.nano_cpus),
-        memory: description.memory.saturating_sub(load.reserved.memory),
+        nano_cpus: capacity.nano_cpus.saturating_sub(load.reserved.nano_cpus),
+        memory: capacity.memory.saturating_sub(load.reserved.memory),
     };
     v1::Node {
         id: node.id.to_string(),

@@ -14,6 +14,7 @@
 //! * `restart`: replaces tasks that ended or cannot stay on their node; `backoff`: delays of restarts after
 //!   failures
 //! * `rollout`: moves tasks to a new template; `canary`: runs only its first tasks, until it is promoted
+//! * `mode_change`: lets the tasks of the former mode serve, until those of the new mode work
 //! * `verdict`: judges a service in its releases
 //! * `fallback`: starts the previous version in empty slots, while an update is paused or waits
 //! * `last_good`: the version for new and moved replicas, while an update cannot go on
@@ -44,6 +45,7 @@ mod job;
 mod job_rollback;
 mod last_good;
 mod lost_tasks;
+mod mode_change;
 mod node_trouble;
 mod pairing;
 mod queued_job;

@@ -42,8 +42,12 @@ pub fn diff_specs(stack: &str, from: &ServiceSpec, to: &ServiceSpec) -> Vec<Diff
         place..place,
         ports::diff_ports(&from.template.container.ports, &to.template.container.ports),
     );
-    // `wharf rollout restart` increments this counter and changes nothing else.
-    if from.template.restarted != to.template.restarted {
+    if from.mode.is_global() != to.mode.is_global() {
+        let [before, after] = [from, to]
+            .map(|spec| Some(if spec.mode.is_global() { "global" } else { "replicated" }.to_owned()));
+        found.insert(0, Difference::between("deploy.mode", before, after));
+    } else if from.template.restarted != to.template.restarted {
+        // `wharf rollout restart` increments this counter and changes nothing else.
         found.push(Difference::new("restart", DifferenceKind::Restart));
     }
     // `collect_settings` leaves out some options, so a change of only these is reported in general terms.

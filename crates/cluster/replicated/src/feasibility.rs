@@ -1,5 +1,6 @@
 //! Checks whether a task may run on a node. The scheduler and the state machine use the same check, so that
-//! the state machine accepts what the scheduler chooses. Only the leader adds `unwritten_copies`.
+//! the state machine accepts what the scheduler chooses. Only the leader adds `unwritten_copies` and
+//! `system_reserve`.
 
 mod bound_volumes;
 mod csi;
@@ -11,6 +12,7 @@ pub(crate) mod node_subnets;
 mod preemption;
 mod shared_paths;
 pub(crate) mod steps;
+mod system_reserve;
 mod unwritten_copies;
 
 pub(crate) use crate::state::eligibility::check_port_addresses;
@@ -28,6 +30,7 @@ pub use moves::{
 pub(crate) use node_subnets::NodeSubnets;
 pub use preemption::{Preemptor, add_if_feasible, is_protected};
 pub use shared_paths::SplitPath;
+pub use system_reserve::spares_reserve;
 
 use crate::state::NodeLoad;
 use std::sync::Arc;
@@ -75,6 +78,9 @@ pub fn compute_allocation(
         memory: own_reservation.memory.saturating_add(user_reservation.memory),
     };
     check_reservation(needed, node, load)?;
+    if locations.is_for_leader() {
+        system_reserve::check(locations.state, candidate, needed, node, load)?;
+    }
     // A standalone container occupies its ports only while it runs, so its node checks them at each start.
     if !template.container.is_standalone() {
         check_host_ports(candidate, load, locations)?;

@@ -32,7 +32,7 @@ pub(crate) mod records;
 pub(crate) mod recovery;
 pub(crate) mod reverts;
 pub(crate) mod rollbacks;
-mod services;
+pub(crate) mod services;
 mod slot_claims;
 mod slots;
 pub(crate) mod stop_labels;

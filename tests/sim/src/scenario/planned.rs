@@ -2,7 +2,8 @@
 //! rebalancing. The nodes are nearly full, some versions crash, and on some nodes no task becomes healthy.
 //!
 //! The cluster checks the budgets after each decision. This module checks that each drain ends, and that no
-//! budget holds a service for ever.
+//! budget holds a service for ever. Some seeds end with changes of modes, and with nodes that keep all their
+//! memory for the system.
 
 use crate::{
     checks::{Check, Checked, DEFAULT_START_DEADLINE, Violation, ensure},
@@ -19,8 +20,8 @@ use wharf_leader::{
     rebalance::{MoveProgress, Selection, follow_moves, plan_rebalance},
 };
 use wharf_model::{
-    Availability, FailureAction, Mode, Order, Preference, RebalanceMove, RestartCondition, Service,
-    ServiceName, ServiceSpec, StackSpec, Task, TaskState,
+    Availability, FailureAction, Mode, NodeDescription, Order, Preference, RebalanceMove, RestartCondition,
+    Service, ServiceName, ServiceSpec, StackSpec, Task, TaskState,
     ids::{Millis, NodeId},
 };
 use wharf_replicated::{command::Command, state::State};
@@ -66,14 +67,14 @@ pub fn run_planned_changes(seed: u64) -> Checked {
         builds: 0,
         moves: Vec::new(),
     };
-    scenario.run().map_err(|violation| Violation {
+    scenario.run(seed).map_err(|violation| Violation {
         detail: format!("{}\n{}", violation.detail, describe_cluster(&scenario.read_state())),
         ..violation
     })
 }
 
 impl Scenario {
-    fn run(&mut self) -> Checked {
+    fn run(&mut self, seed: u64) -> Checked {
         self.deploy()?;
         for _ in 0..ROUNDS {
             for _ in 0..CHANGE_SECONDS {
@@ -86,7 +87,8 @@ impl Scenario {
             self.wait_for_drains()?;
             self.reset_nodes();
         }
-        self.check_recovery()
+        self.check_recovery()?;
+        if seed % 8 == 1 { self.change_modes_and_reserves() } else { Ok(()) }
     }
 
     fn read_state(&self) -> Arc<State> {
@@ -260,11 +262,50 @@ impl Scenario {
             spec.template.resources.reservations.memory = 0;
             spec.template.placement.constraints.clear();
         }
+        self.update_all(&[])
+    }
+
+    /// Swaps the modes of two services, which have to serve all the time. Then the nodes keep all their
+    /// memory for the system, and an update has to reach each slot even so.
+    fn change_modes_and_reserves(&mut self) -> Checked {
+        for spec in self.services.values_mut() {
+            spec.template.resources.reservations.memory = 10;
+        }
+        self.update_all(&[])?;
+        let modes =
+            [(REPLICATED_SERVICES[0], Mode::Global), (GLOBAL_SERVICE, Mode::Replicated { replicas: 2 })];
+        for (name, mode) in modes {
+            if let Some(spec) = self.services.get_mut(name) {
+                spec.mode = mode;
+                spec.template.placement.max_replicas_per_node = 0;
+            }
+        }
+        self.update_all(&modes.map(|(name, _)| name))?;
+        let state = self.read_state();
+        for node in state.nodes() {
+            let mut description = NodeDescription::clone(&node.description);
+            description.system_reserve.memory = description.memory;
+            self.cluster.request(Command::DescribeNode { node: node.id, description });
+        }
+        for spec in self.services.values_mut() {
+            "web:reserved".clone_into(&mut spec.template.container.image);
+        }
+        self.update_all(&[])
+    }
+
+    /// Applies the services, and waits until each slot runs its new version. Those in `serving` must have a
+    /// running task all the time.
+    fn update_all(&mut self, serving: &[&str]) -> Checked {
         self.apply();
         let deadline = self.cluster.now() + RECOVERY_TIME;
         loop {
             self.step()?;
             let state = self.read_state();
+            for service in state.services().filter(|service| serving.contains(&&*service.name.service)) {
+                let mut tasks = state.tasks_of(service.id);
+                let serves = tasks.any(|task| task.is_wanted() && task.status.state == TaskState::Running);
+                ensure(serves, Check::BudgetExceeded, || format!("{} has no running task", service.name))?;
+            }
             let Some(service) = state.services().find(|service| !is_updated(&state, service)) else {
                 return Ok(());
             };
@@ -275,7 +316,7 @@ impl Scenario {
     }
 }
 
-/// Returns whether each slot of a service runs the current template.
+/// Returns whether each slot of a service runs the current template, and none is left from another mode.
 fn is_updated(state: &State, service: &Service) -> bool {
     let slots = match service.spec.mode {
         Mode::Replicated { replicas } => replicas as usize,
@@ -283,6 +324,7 @@ fn is_updated(state: &State, service: &Service) -> bool {
     };
     let current = state.tasks_of(service.id).filter(|task| task.template_version == service.template_version);
     current.filter(|task| task.is_wanted() && task.status.state == TaskState::Running).count() == slots
+        && state.tasks_of(service.id).all(|task| task.slot.fits(service.spec.mode))
 }
 
 /// Returns the end of the cluster's history, and its services with their tasks.

@@ -8,8 +8,7 @@
 use super::{Limits, first_writes, last_good::LastGood, reconciliation::Start};
 use std::{cell::OnceCell, sync::Arc};
 use wharf_model::{
-    DesiredState, Mode, Node, NodeState, RolloutState, Service, Slot, StopReason, Task, TaskTemplate,
-    UpdateConfig,
+    DesiredState, Node, NodeState, RolloutState, Service, Slot, StopReason, Task, TaskTemplate, UpdateConfig,
     ids::{NodeId, Timestamp},
 };
 use wharf_replicated::{
@@ -262,7 +261,7 @@ impl<'a> Context<'a> {
     /// * It uses the namespaces of a task that has stopped.
     /// * The data of a relative path that it mounts is on another node.
     /// * Its node is down, removed, drained or shutting down.
-    /// * It is misplaced, and `keeps_misplaced_tasks` does not let it stay.
+    /// * It is misplaced, and `keeps_misplaced_task` does not let it stay.
     pub(super) fn cannot_stay(&self, task: &Task) -> bool {
         let Some(id) = task.node else { return false };
         if self.has_lost_namespaces(task) || self.lacks_directory(task, id) {
@@ -272,7 +271,7 @@ impl<'a> Context<'a> {
             return true;
         }
         let Some(node) = self.state.node(id) else { return true };
-        node.must_release_tasks() || (self.is_misplaced(task, node) && !self.keeps_misplaced_tasks())
+        node.must_release_tasks() || (self.is_misplaced(task, node) && !self.keeps_misplaced_task(task))
     }
 
     /// Returns whether `task` mounts a writable relative path of its Compose file, such as `./data`, whose
@@ -291,12 +290,11 @@ impl<'a> Context<'a> {
         owners.any(|owner| !self.state.task(*owner).is_some_and(|owner| is_continuing(owner)))
     }
 
-    /// Returns whether misplaced tasks keep running for now. The tasks of a replicated job run until they
+    /// Returns whether a misplaced task keeps running for now. The tasks of a replicated job run until they
     /// complete, and the tasks of a replicated service run until the rollout has found new nodes. They cannot
     /// wait if the rollout is paused, and so would never replace them.
-    fn keeps_misplaced_tasks(&self) -> bool {
-        matches!(self.service.spec.mode, Mode::Replicated { .. } | Mode::ReplicatedJob { .. })
-            && !self.is_paused()
+    fn keeps_misplaced_task(&self, task: &Task) -> bool {
+        matches!(task.slot, Slot::Replica(_)) && !self.is_paused()
     }
 
     /// Returns how many tasks may still move away from nodes that are lost or shut down: `limits.max_moves`,

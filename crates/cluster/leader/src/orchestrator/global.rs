@@ -4,6 +4,7 @@
 use super::{
     Limits,
     context::{Context, SlotTasks},
+    mode_change,
     reconciliation::ReconciliationBuilder,
     restart::{self, SlotResult},
     rollout::{self, ReconciledSlot},
@@ -18,7 +19,8 @@ use wharf_replicated::{
 
 /// Reconciles the tasks of a global service, with one slot for each node.
 pub(super) fn reconcile(context: &Context<'_>, changes: &mut ReconciliationBuilder) {
-    let mut slots: BTreeMap<Slot, SlotTasks<'_>> = context.slots().map(|slot| (slot.slot, slot)).collect();
+    let (slots, mut mode_change) = mode_change::reconcile(context, changes);
+    let mut slots: BTreeMap<Slot, SlotTasks<'_>> = slots.into_iter().map(|slot| (slot.slot, slot)).collect();
     let mut reconciled_slots = Vec::with_capacity(slots.len());
     // The rollout does not complete while a slot waits for a task, or if it would update no slot at all.
     let mut has_all_tasks = !context.lacks_matching_node;
@@ -34,6 +36,9 @@ pub(super) fn reconcile(context: &Context<'_>, changes: &mut ReconciliationBuild
             }
             _ if can_get_task => {
                 has_all_tasks = false;
+                if mode_change.take_slots(1) == 0 {
+                    continue;
+                }
                 // The number of new tasks per call is limited, so the next reconciliation follows at once.
                 if !changes.can_create_task() {
                     changes.reconcile_at(context.service.id, context.now);
@@ -51,6 +56,7 @@ pub(super) fn reconcile(context: &Context<'_>, changes: &mut ReconciliationBuild
     }
     // The nodes of the remaining slots have left the cluster.
     remove_slots(slots.into_values(), changes);
+    let has_all_tasks = has_all_tasks && mode_change.finish(context, changes);
     rollout::continue_rollout(context, &reconciled_slots, has_all_tasks, changes);
 }
 

@@ -26,7 +26,7 @@ use super::{
 };
 use std::sync::Arc;
 use wharf_model::{
-    DesiredState, Mode, Task, TaskState,
+    DesiredState, Slot, Task, TaskState,
     planted_bugs::{self, Bug},
 };
 
@@ -84,7 +84,7 @@ fn drop_unfit_successors(
     let state = context.state;
     let is_released = |task: &Task| {
         task.node.and_then(|node| state.node(node)).is_some_and(|node| node.must_release_tasks())
-            && matches!(context.service.spec.mode, Mode::Replicated { .. })
+            && is_replica_of_server(context, task)
             && replacement::is_serving(context, task)
             && !state.is_single_attempt(task)
     };
@@ -180,14 +180,18 @@ fn is_paced(context: &Context<'_>, task: &Task) -> bool {
     node.is_some_and(|node| (node.is_paced() && keeps_pace) || !node.must_release_tasks())
 }
 
+/// Returns whether a task belongs to a replicated service, or to one that is becoming global.
+fn is_replica_of_server(context: &Context<'_>, task: &Task) -> bool {
+    matches!(task.slot, Slot::Replica(_)) && !context.service.spec.mode.is_job()
+}
+
 /// Returns whether a serving task has to leave its node, but may stay until its successor can take over.
 pub(super) fn awaits_successor(context: &Context<'_>, task: &Task) -> bool {
     let state = context.state;
     let Some(node) = task.node.and_then(|node| state.node(node)) else { return false };
     // Unless it is paused, the rollout replaces the tasks that are only misplaced.
     let has_to_leave = node.must_release_tasks() || (context.is_paused() && context.cannot_stay(task));
-    let is_supported = matches!(context.service.spec.mode, Mode::Replicated { .. });
-    if !has_to_leave || !is_supported || !replacement::is_serving(context, task) {
+    if !has_to_leave || !is_replica_of_server(context, task) || !replacement::is_serving(context, task) {
         return false;
     }
     // A process that may start only once gets no successor. A task cannot serve without its namespaces or its

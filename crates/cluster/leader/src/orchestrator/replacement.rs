@@ -80,7 +80,8 @@ pub(super) fn find<'a>(context: &Context<'_>, slot: &SlotTasks<'a>) -> Option<Re
     };
     let latest =
         later().rfind(|task| task.is_wanted()).or_else(|| later().rfind(|task| awaits_restart(task)));
-    if latest.is_none() && previous.is_wanted() {
+    // A slot of the former mode gets no successor once it has made way.
+    if latest.is_none() && (previous.is_wanted() || !slot.slot.fits(service.spec.mode)) {
         return None;
     }
     // A global task has a successor only in an update, and only while its node can run one.

@@ -4,7 +4,7 @@
 use super::{
     canary,
     context::{Context, SlotTasks},
-    fallback,
+    fallback, mode_change,
     pairing::Pairing,
     reconciliation::ReconciliationBuilder,
     restart,
@@ -16,8 +16,9 @@ use wharf_model::{DesiredState, Slot, Task};
 
 /// Reconciles the tasks of a replicated service: `replicas` slots with one task each.
 pub(super) fn reconcile(context: &Context<'_>, replicas: u32, changes: &mut ReconciliationBuilder) {
+    let (slots, mut mode_change) = mode_change::reconcile(context, changes);
     // In a leaving slot, all tasks are being removed, so it does not count as a replica.
-    let (leaving, mut slots): (Vec<_>, Vec<_>) = context.slots().partition(SlotTasks::is_leaving);
+    let (leaving, mut slots): (Vec<_>, Vec<_>) = slots.into_iter().partition(SlotTasks::is_leaving);
     let wanted = replicas as usize;
     if slots.len() > wanted {
         scale_down::remove_surplus_slots(context, &mut slots, changes);
@@ -32,11 +33,13 @@ pub(super) fn reconcile(context: &Context<'_>, replicas: u32, changes: &mut Reco
         return;
     }
     let missing = wanted - slots.len();
+    let added = mode_change.take_slots(missing);
+    let has_all_tasks = missing == 0 && mode_change.finish(context, changes);
     let taken: BTreeSet<Slot> = slots.iter().map(|slot| slot.slot).collect();
     // An update that still tests its first tasks (canaries) has its own rules for the existing slots.
     if context.service.runs_canary() {
         canary::reconcile(context, &slots, changes);
-        add_slots(context, missing, &taken, &leaving, changes);
+        add_slots(context, added, &taken, &leaving, changes);
         return;
     }
     // While an update is blocked, an empty slot may get a task of the previous version. Such a slot needs
@@ -50,8 +53,7 @@ pub(super) fn reconcile(context: &Context<'_>, replicas: u32, changes: &mut Reco
             ReconciledSlot { slot, result, can_update: true }
         })
         .collect();
-    add_slots(context, missing, &taken, &leaving, changes);
-    let has_all_tasks = missing == 0;
+    add_slots(context, added, &taken, &leaving, changes);
     rollout::continue_rollout(context, &reconciled_slots, has_all_tasks, changes);
 }
 

@@ -31,7 +31,7 @@ use wharf_replicated::{
     event::Event,
     feasibility::{
         Candidate, Locations, check_feasibility, find_service_obstacle, find_task_obstacle, get_property,
-        is_replicated, list_claimed_nodes, list_neighbour_nodes,
+        is_replicated, list_claimed_nodes, list_neighbour_nodes, spares_reserve,
     },
     sleep::{ReservedCapacity, list_reserved_capacity},
     state::{NodeLoad, State, apply},
@@ -445,7 +445,10 @@ impl Planner {
         let candidate = Candidate { template, service: task.service, slot: task.slot };
         let is_allowed = self.targets.contains(&to) && !movable.avoided.contains(&to) && !strands_devices;
         let has_memory = self.reports.get(&to).is_none_or(|memory| memory.has_room(bytes));
-        is_allowed && has_memory && check_feasibility(candidate, node, &load, locations).is_ok()
+        is_allowed
+            && has_memory
+            && spares_reserve(template.resources.reservations, node, &load)
+            && check_feasibility(candidate, node, &load, locations).is_ok()
     }
 
     /// Applies a move to the copy of the state, the counts and the memory reports, and records it.

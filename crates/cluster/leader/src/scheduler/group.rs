@@ -7,7 +7,7 @@
 //! 2. another node than those on which its slot keeps failing (`failures`)
 //! 3. the node of its slot's previous task, if that task may have written to a mounted path of the Compose
 //!    project or to a path that its image declares, or if the task restarts it and so takes over its files
-//! 4. the best suitable node (`node_queue`)
+//! 4. the best suitable node (`node_queue`), or else a node's system reserve, if the slot has had a place
 //! 5. a cordoned node to which its slot belongs
 //! 6. capacity that is reserved for a service with a lower priority that has scaled to zero (`sleepers`)
 //!
@@ -25,7 +25,7 @@ use super::{
 use crate::orchestrator::StopBudget;
 use std::{cell::OnceCell, sync::Arc};
 use wharf_model::{
-    Availability, Distance, Mode, Service, Slot, Task, TaskState, TaskTemplate,
+    Availability, Distance, Mode, Reservation, Service, Slot, Task, TaskState, TaskTemplate,
     ids::{NodeId, ServiceId, Timestamp},
     planted_bugs::{self, Bug},
 };
@@ -233,11 +233,27 @@ impl<'a> Group<'a> {
                 shared_queue.get_or_insert_with(|| NodeQueue::new(view, candidate)).place_task(view, task.id)
             }
         };
-        best.or_else(|| {
+        best.or_else(|| self.place_in_reserve(view, task)).or_else(|| {
             let mut own =
                 self.state.list_own_nodes(candidate).into_iter().filter(|node| self.is_cordoned(*node));
             own.find_map(|node| view.place_task_on(node, task.id, candidate))
         })
+    }
+
+    /// Places a task that no node can run outside of its system reserve.
+    fn place_in_reserve(&self, view: &mut ClusterView<'_>, task: &Task) -> Option<NodeId> {
+        // These conditions only save a visit of all nodes for each task.
+        let may_have_had_place = self.has_replacements
+            || self.service.scaling.has_slept
+            || self.service.rollout.as_ref().is_some_and(|rollout| rollout.state.is_active());
+        let none = Reservation::default();
+        if !may_have_had_place
+            || self.template.resources.reservations == none
+            || view.entries().iter().all(|entry| entry.node.description.system_reserve == none)
+        {
+            return None;
+        }
+        NodeQueue::with_reserves(view, self.candidate(task.slot)).place_task(view, task.id)
     }
 
     fn is_cordoned(&self, node: NodeId) -> bool {

@@ -12,7 +12,7 @@ use wharf_model::{
     Availability,
     ids::{NodeId, TaskId},
 };
-use wharf_replicated::feasibility::Candidate;
+use wharf_replicated::feasibility::{Candidate, spares_reserve};
 
 /// Rank of a node in the queue. The ports come first, because the clients of a port at an address do not find
 /// it on another node. The position comes last, so that every run decides the same.
@@ -30,9 +30,15 @@ pub(super) struct NodeQueue<'a> {
 }
 
 impl<'a> NodeQueue<'a> {
-    /// Creates the queue of the nodes in `view` that can run `task`.
+    /// Creates the queue of the nodes in `view` that can run `task` outside of their system reserves.
     pub(super) fn new(view: &ClusterView<'_>, task: Candidate<'a>) -> Self {
         NodeQueue::of_nodes(view, task, &|position| is_open(view, position, task))
+    }
+
+    /// Creates the queue of the nodes that can run `task` with their system reserves. It serves only this
+    /// task, because the right to a reserve depends on the slot.
+    pub(super) fn with_reserves(view: &ClusterView<'_>, task: Candidate<'a>) -> Self {
+        NodeQueue::of_nodes(view, task, &|position| accepts(view, position, task))
     }
 
     /// Creates the queue without the `avoided` nodes. Of the others, it has only those that suit the stack's
@@ -82,7 +88,7 @@ impl<'a> NodeQueue<'a> {
             position = self.tree.pop()?;
         }
         let node = view.place_task(position, id, self.task);
-        let new_rank = view.check(position, self.task).is_ok().then(|| self.rank(view, position));
+        let new_rank = is_open(view, position, self.task).then(|| self.rank(view, position));
         self.tree.reinsert(position, new_rank, /* added_tasks */ 1);
         Some(node)
     }
@@ -95,9 +101,16 @@ impl<'a> NodeQueue<'a> {
     }
 }
 
-/// Returns whether a node can run `task` and the other tasks of its group. A cordoned node accepts commands
-/// in its containers, but other tasks only from certain slots, and as their last resort.
+/// Returns whether a node can run `task` and the other tasks of its group.
 fn is_open(view: &ClusterView<'_>, position: usize, task: Candidate<'_>) -> bool {
+    let entry = &view.entries()[position];
+    spares_reserve(task.template.resources.reservations, entry.node, &entry.load)
+        && accepts(view, position, task)
+}
+
+/// Returns whether a node can run `task`. A cordoned node accepts commands in its containers, but other tasks
+/// only from certain slots, and as their last resort.
+fn accepts(view: &ClusterView<'_>, position: usize, task: Candidate<'_>) -> bool {
     let is_active = view.entries()[position].node.availability == Availability::Active;
     (is_active || task.template.container.exec_in.is_some()) && view.check(position, task).is_ok()
 }

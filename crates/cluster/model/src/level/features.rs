@@ -506,3 +506,11 @@ impl Level {
     /// The facts that older levels have stored only in sentences are fields.
     pub const TYPED_FACTS: Level = Level::TENTH;
 }
+
+/// Features of level 10 for capacity.
+impl Level {
+    /// A node keeps memory and processor time for its system.
+    pub const SYSTEM_RESERVES: Level = Level::TENTH;
+    /// An update changes a service between replicated and global.
+    pub const MODE_CHANGES: Level = Level::TENTH;
+}

@@ -118,6 +118,7 @@ impl NodeDescription {
             kernel: _,
             nano_cpus: _,
             memory: _,
+            system_reserve,
             cgroups: _,
             runtimes: _,
             labels: _,
@@ -154,6 +155,9 @@ impl NodeDescription {
         } = self;
         if *is_in_vpn || *takes_host_routes || !working_tunnels.is_empty() {
             return Level::ENCRYPTION_WITHIN_SITE;
+        }
+        if !is_default(system_reserve) {
+            return Level::SYSTEM_RESERVES;
         }
         if *disk_stamp != 0 {
             return Level::REFUSED_COPIES;
@@ -212,6 +216,9 @@ impl NodeDescription {
         }
         lowered.keeps_points &= level >= Level::NODE_POINTS;
         lowered.runs_pre_start &= level >= Level::PRE_START;
+        if level < Level::SYSTEM_RESERVES {
+            lowered.system_reserve = super::Reservation::default();
+        }
         if level < Level::REFUSED_COPIES {
             lowered.disk_stamp = 0;
         }

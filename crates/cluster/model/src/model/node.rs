@@ -1,6 +1,6 @@
 //! Nodes: the machines that run agents.
 
-use super::{CsiPlugin, Drain, NodeDevice, NodeVolumes, PluginScope, is_default};
+use super::{CsiPlugin, Drain, NodeDevice, NodeVolumes, PluginScope, Reservation, is_default};
 use crate::ids::{NodeId, Timestamp};
 use imbl::OrdSet;
 use serde::{Deserialize, Serialize};
@@ -170,6 +170,9 @@ pub struct NodeDescription {
     pub nano_cpus: u64,
     /// Memory in bytes.
     pub memory: u64,
+    /// Part of the CPUs and the memory that is kept for the system and for Wharf's programs.
+    #[serde(skip_serializing_if = "is_default")]
+    pub system_reserve: Reservation,
     /// Mounted cgroup versions.
     pub cgroups: CgroupMode,
     /// Names of the available OCI runtimes; the first is the default.
@@ -299,6 +302,15 @@ pub enum TroubleCause {
 }
 
 impl NodeDescription {
+    /// Returns the CPUs and the memory that new tasks may reserve together.
+    #[must_use]
+    pub fn find_task_capacity(&self) -> Reservation {
+        Reservation {
+            nano_cpus: self.nano_cpus.saturating_sub(self.system_reserve.nano_cpus),
+            memory: self.memory.saturating_sub(self.system_reserve.memory),
+        }
+    }
+
     /// Returns whether the agent runs without root, by the label that such an agent sets.
     #[must_use]
     pub fn is_rootless(&self) -> bool {

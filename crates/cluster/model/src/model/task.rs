@@ -227,6 +227,14 @@ pub enum Slot {
     Node(NodeId),
 }
 
+impl Slot {
+    /// Returns whether a service of this mode has such slots. Others are left from its former mode.
+    #[must_use]
+    pub fn fits(self, mode: super::Mode) -> bool {
+        matches!(self, Slot::Node(_)) == mode.is_global()
+    }
+}
+
 impl fmt::Display for Slot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -60,6 +60,9 @@ fn list_changed_settings(service: &Service, applied: &ServiceSpec) -> Vec<String
     // The cluster has rolled the service back.
     if service.rollout.as_ref().is_some_and(Rollout::is_automatic_rollback) {
         current.template.clone_from(&applied.template);
+        if current.mode.is_global() != applied.mode.is_global() {
+            current.mode = applied.mode;
+        }
         // If the failed update had removed the rules for published ports, the rollback has restored them.
         if applied.allowed_sources.is_empty() {
             current.allowed_sources.clone_from(&applied.allowed_sources);

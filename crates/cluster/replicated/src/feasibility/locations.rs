@@ -78,7 +78,8 @@ impl<'a> Locations<'a> {
         }
     }
 
-    /// Like [`Locations::new`], but also keeps the writers of unwritten directories on one node.
+    /// Like [`Locations::new`], but also keeps the writers of unwritten directories on one node, and new
+    /// reservations out of the nodes' system reserves.
     pub fn for_leader(state: &'a State) -> Self {
         Locations { unwritten_copies: Some(UnwrittenCopies::new(state)), ..Locations::new(state) }
     }

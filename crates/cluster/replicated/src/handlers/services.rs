@@ -17,6 +17,7 @@ pub(super) mod containers;
 pub(super) mod executions;
 pub(super) mod image_updates;
 pub(super) mod kept_numbers;
+mod mode_changes;
 mod renames;
 pub(super) mod restarts;
 pub(super) mod run_queue;
@@ -37,7 +38,7 @@ use crate::{
     audit::entry_for_service,
     event::{Event, NewRollout},
     replay,
-    state::{Rejection, RejectionKind, State},
+    state::{Rejection, State},
 };
 use runs::check_not_a_run;
 use std::{
@@ -102,7 +103,7 @@ pub(super) fn replace_spec(
     if state.level() >= Level::ADOPTIONS {
         wanted.inherit_adopted_files(&service.spec);
     }
-    set_spec(service, wanted)
+    set_spec(state, service, wanted)
 }
 
 /// Like [`replace_spec`], for a spec that the service has had before. Its record of adopted files returns
@@ -113,13 +114,13 @@ pub(super) fn restore_spec(
     earlier: ServiceSpec,
 ) -> Result<Option<Event>, Rejection> {
     if earlier.has_adopted_files() {
-        set_spec(service, earlier)
+        set_spec(state, service, earlier)
     } else {
         replace_spec(state, service, earlier)
     }
 }
 
-fn set_spec(service: &Service, mut wanted: ServiceSpec) -> Result<Option<Event>, Rejection> {
+fn set_spec(state: &State, service: &Service, mut wanted: ServiceSpec) -> Result<Option<Event>, Rejection> {
     check_not_a_run(service)?;
     // Compare without the author, so that a colleague who applies the same file changes nothing.
     let author = std::mem::replace(&mut wanted.author, service.spec.author.clone());
@@ -140,19 +141,12 @@ fn set_spec(service: &Service, mut wanted: ServiceSpec) -> Result<Option<Event>,
             service.name
         )));
     }
-    // The mode cannot change, with one exception: a service can become a job that has a schedule or
-    // parameters (`has_runs`), which stops its tasks.
+    mode_changes::check(state, service, &wanted)?;
+    // All tasks move to other slots. A new template makes that a rollout, with a verdict and a rollback.
     if wanted.mode.is_global() != service.spec.mode.is_global()
-        || (wanted.mode.is_job() != service.spec.mode.is_job() && !wanted.has_runs())
+        && wanted.template.runs_like(&service.spec.template)
     {
-        // The name needs no quotes, so all levels have the same text.
-        return Err(RejectionKind::ModeChange.advise(
-            Level::FIRST,
-            [&["rm", "service", &service.name.to_string()]],
-            |[command]| {
-                format!("service {} cannot change its mode: remove it first ({command})", service.name)
-            },
-        ));
+        wanted.template.restarted = count_next_restart(service);
     }
     let (template_version, rollout) = if wanted.template == service.spec.template {
         (service.template_version, None)

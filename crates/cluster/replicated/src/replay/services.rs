@@ -1,4 +1,4 @@
-//! Updates services as the controllers below feature level 9 do.
+//! Updates services as the controllers of earlier feature levels do.
 
 use super::change_records::find_rollback_version;
 use crate::{
@@ -8,7 +8,13 @@ use crate::{
 use std::sync::Arc;
 use wharf_model::{ServiceSpec, ids::ServiceId, level::Level};
 
-/// Applies `ServiceUpdated`. The replaced version follows from the last rollout, and not from the releases.
+/// Returns whether no update changes a service between replicated and global.
+pub(crate) fn has_fixed_modes(state: &State) -> bool {
+    state.level() < Level::MODE_CHANGES
+}
+
+/// Applies `ServiceUpdated` below level 9. The replaced version follows from the last rollout, and not from
+/// the releases.
 pub(super) fn update(
     state: &mut State,
     id: ServiceId,

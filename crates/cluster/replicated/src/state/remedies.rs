@@ -24,7 +24,7 @@ macro_rules! define_kinds {
 }
 
 define_kinds! {
-    /// A service cannot change between replicated, global and job.
+    /// A service cannot change between server and job, or with data between replicated and global.
     ModeChange,
     /// A run has the name already.
     ExistingRun,

@@ -96,6 +96,7 @@ impl State {
     pub(crate) fn only_scales(&self, service: &Service, wanted: &ServiceSpec) -> bool {
         self.restarts_with_replaced_files()
             && wanted.mode != service.spec.mode
+            && wanted.mode.is_global() == service.spec.mode.is_global()
             && omit_contents(&wanted.template) == omit_contents(&service.spec.template)
     }
 }

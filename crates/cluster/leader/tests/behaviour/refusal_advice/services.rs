@@ -3,7 +3,7 @@
 use super::{Case, run, settings::fill};
 use crate::world::{
     World,
-    spec::{global, host_port, job, modify, replicated},
+    spec::{host_port, job, modify, replicated},
 };
 use std::sync::Arc;
 use wharf_model::{
@@ -36,7 +36,7 @@ pub(super) fn create_run(change: impl FnOnce(ServiceSpec) -> ServiceSpec) -> Com
 
 pub(super) fn change_mode(world: &mut World) -> Case {
     run(world, apply(replicated("web:1", 1)));
-    Case::prepared(apply(global("web:1")))
+    Case::prepared(apply(job("web:1", 1, 1)))
 }
 
 pub(super) fn repeat_run(world: &mut World) -> Case {

@@ -187,6 +187,14 @@ impl Domain for Services {
                     queue.add_dependencies(state, service);
                 }
             }
+            // Tasks that have waited for a dependency may now need the room of tasks of the former mode.
+            Event::UnplacedExplained { id, reason: Some(_), is_wait: false, .. } => {
+                let has_former_tasks = |service: &&Arc<Service>| {
+                    service.rollout.as_ref().is_some_and(|rollout| rollout.state.is_active())
+                        && state.tasks_of(*id).any(|task| !task.slot.fits(service.spec.mode))
+                };
+                queue.services.extend(state.service(*id).filter(has_former_tasks).map(|service| service.id));
+            }
             Event::ServiceRemoved { id } => {
                 queue.services.remove(id);
                 queue.later.remove(id);
