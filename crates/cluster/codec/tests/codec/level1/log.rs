@@ -112,6 +112,7 @@ fn node_commands() -> Vec<Command> {
         is_in_vpn: false,
         working_tunnels: Vec::new(),
         takes_host_routes: false,
+        system_reserve: Reservation::default(),
         closed_ports: Vec::new(),
     };
     let with_hostname =
