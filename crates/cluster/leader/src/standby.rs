@@ -6,6 +6,7 @@
 //!
 //! * `arbiter`: chooses a third node that renews the lease in a cluster with few controllers
 //! * `planner`: rules of the leader; `grouping`: finds the volumes that form a unit
+//! * `choice`: chooses the standby, and decides when to replace it
 //! * `failover`: conditions of an automatic failover; `users`: tasks that have to stop, or must not
 //! * `limits`: what a standby does not protect, for plans and problems
 //! * `abandoned`: writes that a return to the previous writer has left
@@ -27,6 +28,7 @@
 
 mod abandoned;
 mod arbiter;
+mod choice;
 mod failover;
 mod grouping;
 mod leftovers;

@@ -170,7 +170,7 @@ pub use network::{
 };
 pub use node::{
     Availability, CgroupMode, ClosedPorts, FIREWALL_TOPIC, Node, NodeDescription, NodeState, NodeStatus,
-    Platform, RefusedCopy, RemovedNode, SSH_LABEL, TroubleCause,
+    Platform, REBOOT_LABEL, REBOOT_TOPIC, RefusedCopy, RemovedNode, SSH_LABEL, TroubleCause,
 };
 pub use notice::{NoticeId, NoticeKind};
 pub use notify::{

@@ -21,9 +21,9 @@
 use super::{
     Unit,
     arbiter::choose_arbiter_step,
-    failover::{LostStores, check_room, find_failover_obstacle, find_max_age, is_loss_allowed},
+    choice::choose_standby,
+    failover::{LostStores, find_failover_obstacle, find_max_age, is_loss_allowed},
     grouping::{awaits_other_choice, regroup},
-    limits::loses_quorum,
     users::{list_unfenced_starts, list_unfenced_tasks, select_stoppable},
 };
 use std::{
@@ -38,19 +38,12 @@ use wharf_model::{
     ids::{Millis, NodeId, TaskId, Timestamp},
     planted_bugs::{self, Bug},
 };
-use wharf_replicated::{
-    command::Command,
-    handlers::derive_events,
-    state::{NodeLoad, State},
-};
+use wharf_replicated::{command::Command, handlers::derive_events, state::State};
 
 /// Words for a bad copy in the reason of a delay.
 const BAD_COPY: &str = "the copy on the standby differs from the data";
 /// Age up to which a report describes the present.
 const FRESH_TIME: Duration = Duration::from_secs(3);
-/// Time for which a standby may be down until another node replaces it. A reboot should not cause a full
-/// copy.
-const ABSENCE_TIME: Duration = Duration::from_secs(2 * 60);
 /// Shortest time between two records of a delay.
 const DELAY_INTERVAL: Duration = Duration::from_secs(10);
 /// Time after which a handover is given up if its rounds fail.
@@ -568,33 +561,4 @@ pub(crate) fn is_being_handed_over(state: &State, volume: &Volume) -> bool {
     unit.is_some_and(|unit| {
         unit.record.order.phase == StandbyPhase::Handover || is_handover_due(state, &unit)
     })
-}
-
-/// Returns a new standby, if the unit needs one and a node is suitable.
-fn choose_standby(state: &State, unit: &Unit<'_>, all: &[Unit<'_>], now: Timestamp) -> Option<NodeId> {
-    let order = &unit.record.order;
-    let is_usable = |node: &Arc<Node>| {
-        // A standby that is down is awaited for a while, to avoid a full copy. If no copy was ever made,
-        // there is nothing to wait for.
-        let is_gone = node.status.state == NodeState::Down
-            && (!unit.record.was_copied || now.duration_since(node.status.since) > ABSENCE_TIME);
-        !is_gone
-            && state.check_standby_node(&unit.volumes, node).is_ok()
-            && state.check_standby_trust(order.writer, node).is_ok()
-    };
-    if order.standby.and_then(|id| state.node(id)).is_some_and(is_usable) {
-        return None;
-    }
-    let candidates = state.list_standby_candidates(&unit.volumes, order.writer);
-    // Avoid a machine whose loss ends both sources of the lease, and then a node without room. Of the others,
-    // prefer the node that is the standby of the fewest units, and then that with the fewest tasks.
-    let rank = |node: &&Node| {
-        let copies = all.iter().filter(|other| other.record.order.standby == Some(node.id)).count();
-        let is_needed = loses_quorum(state, &BTreeSet::from([node.id]));
-        let is_full = check_room(state, unit, node).is_err();
-        (is_needed, is_full, copies, state.find_load(node.id).map_or(0, NodeLoad::count_all_wanted_tasks))
-    };
-    let mut candidates: Vec<&Node> = candidates.filter_map(Result::ok).collect();
-    candidates.retain(|node| Some(node.id) != order.standby);
-    candidates.into_iter().min_by_key(rank).map(|node| node.id)
 }

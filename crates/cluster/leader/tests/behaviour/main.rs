@@ -120,6 +120,7 @@ mod sources;
 mod standby_arbiters;
 mod standby_copies;
 mod standby_limits;
+mod standby_reboots;
 mod standbys;
 mod state_invariants;
 mod stop_order;

@@ -9,6 +9,10 @@ use std::{collections::BTreeMap, fmt, sync::Arc};
 /// Label of a node with the SSH destination, such as `root@host`, at which a client has reached its machine.
 /// It is only a hint: the certificates on the machine prove which node it is.
 pub const SSH_LABEL: &str = "wharf.ssh";
+/// Label of a node that `wharf machine reboot` has drained. Its value is the availability that the node had.
+pub const REBOOT_LABEL: &str = "wharf.reboot";
+/// Topic of the limitation of a node whose machine needs a reboot. It is a notice, and no problem.
+pub const REBOOT_TOPIC: &str = "reboot";
 /// Topic of the limitation of a node with open ports that its firewall does not admit.
 pub const FIREWALL_TOPIC: &str = "firewall";
 
