@@ -8,5 +8,6 @@ pub(crate) mod directories;
 pub(crate) mod disk;
 pub mod local_address;
 pub(crate) mod machine;
+pub(crate) mod pending_reboot;
 pub(crate) mod subprocess;
 pub mod users;

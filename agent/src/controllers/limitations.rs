@@ -6,10 +6,12 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::sleep;
+use wharf_model::REBOOT_TOPIC;
 use wharf_proto::v1::NodeDescription;
 use wharf_runtime::host::HostFacts;
 
 use crate::adoption::Adoptions;
+use crate::host::pending_reboot::needs_reboot;
 use crate::network::floating::{FloatingAddress, describe_cloud_limitation};
 use crate::network::machine_routes::{RouteTable, RouteWatcher};
 use crate::worker::Worker;
@@ -18,6 +20,8 @@ use crate::worker::Worker;
 const MEMORY_INTERVAL: Duration = Duration::from_secs(2);
 /// Interval at which the records of adoptions are examined.
 const ADOPTION_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval at which the machine is examined for updates that need a reboot.
+const REBOOT_INTERVAL: Duration = Duration::from_secs(5);
 const MEMORY_UNLIMITED: &str = "tasks run without their memory limits, because its kernel has no memory cgroup controller: \
     add cgroup_enable=memory to the kernel's command line (on Raspberry Pi OS in /boot/firmware/cmdline.txt), and restart \
     the machine";
@@ -32,6 +36,7 @@ pub(crate) fn spawn_updates(
 ) {
     tokio::spawn(super::programs::update_programs(host.user_namespace.is_none(), description.clone()));
     tokio::spawn(update_points(worker.clone(), description.clone()));
+    tokio::spawn(update_reboot(description.clone()));
     if host.ignores_memory_limits() {
         tokio::spawn(update_memory(worker.clone(), description.clone()));
     }
@@ -59,6 +64,15 @@ async fn update_points(worker: Arc<Worker>, description: watch::Sender<NodeDescr
     loop {
         set_limitation(&description, "restore-points", worker.describe_given_up_points().as_deref());
         sleep(MEMORY_INTERVAL).await;
+    }
+}
+
+/// Reports that the machine needs a reboot.
+async fn update_reboot(description: watch::Sender<NodeDescription>) {
+    loop {
+        let text = needs_reboot().then_some("its machine has updates that need a reboot");
+        set_limitation(&description, REBOOT_TOPIC, text);
+        sleep(REBOOT_INTERVAL).await;
     }
 }
 

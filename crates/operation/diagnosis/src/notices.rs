@@ -1,6 +1,6 @@
 //! Converts notices: risks for data that are listed beside the problems, but need no attention.
 
-use wharf_model::{DataId, NoticeKind, Volume};
+use wharf_model::{DataId, NoticeKind, REBOOT_TOPIC, Volume};
 use wharf_problems::{NO_BACKUP_NOTICE, advise, advise_constant};
 use wharf_proto::v1::{Notice, Remedy};
 use wharf_replicated::{
@@ -54,13 +54,29 @@ pub fn list_notices(state: &State, rights: &Rights, stack: &str) -> Vec<Notice> 
     let of_data = notices::list_notices(state, rights, stack).into_iter().map(convert);
     let is_whole_cluster = rights.is_admin() && stack.is_empty();
     let of_repository = if is_whole_cluster { find_repository_notice(state) } else { None };
+    let of_machines = if is_whole_cluster { find_reboot_notice(state) } else { None };
     let of_adoptions = if rights.is_admin() { list_adoption_notices(state, stack) } else { Vec::new() };
     list_task_notices(state, rights, stack)
         .into_iter()
         .chain(of_repository)
+        .chain(of_machines)
         .chain(of_adoptions)
         .chain(of_data)
         .collect()
+}
+
+/// Returns one notice for all machines that need a reboot.
+fn find_reboot_notice(state: &State) -> Option<Notice> {
+    let nodes = state.nodes().filter(|node| node.description.limitations.contains_key(REBOOT_TOPIC));
+    let mut names = Vec::from_iter(nodes.map(|node| node.name.as_str()));
+    names.sort_unstable();
+    let text = match names.as_slice() {
+        [] => return None,
+        [name] => format!("{name} needs a reboot for its updates"),
+        names => format!("{} need a reboot for their updates", names.join(", ")),
+    };
+    let remedy = advise("To reboot one machine at a time:", &["machine", "reboot", "--all", "--if-needed"]);
+    Some(Notice { kind: "reboot-needed".to_owned(), text, remedies: vec![remedy], ..Notice::default() })
 }
 
 /// Returns the remedies for data without a backup: a repository for the cluster, and a backup of each volume

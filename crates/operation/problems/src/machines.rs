@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use wharf_model::{Availability, NodeState, TroubleCause, ids::NodeId, keywords::Keyword};
+use wharf_model::{Availability, NodeState, REBOOT_TOPIC, TroubleCause, ids::NodeId, keywords::Keyword};
 use wharf_proto::adoption::{GUESTS_TOPIC, KEPT_FILES_TOPIC, REVIVED_TOPIC, STALLED_TOPIC, VISITS_TOPIC};
 use wharf_proto::remedies::RemedyKind;
 use wharf_proto::v1::{Controller, Node, NodeDescription, Problem, Remedy};
@@ -186,7 +186,7 @@ fn find_trouble(node: &Node) -> Option<Problem> {
             list_address_remedies(),
         ));
     }
-    let is_notice = |topic: &str| [VISITS_TOPIC, KEPT_FILES_TOPIC].contains(&topic);
+    let is_notice = |topic: &str| [VISITS_TOPIC, KEPT_FILES_TOPIC, REBOOT_TOPIC].contains(&topic);
     let limitations = description.limitations.iter().filter(|(topic, _)| !is_notice(topic));
     let limitations = Vec::from_iter(limitations.map(|(_, text)| text.as_str()));
     let (kind, title, reason, remedy) = if !description.taken_ports.is_empty() {

@@ -181,3 +181,11 @@ fn the_full_disk_of_a_node_with_a_controller_is_one_problem() {
         assert_eq!(wharf_problems::split_consequences(&listed).len(), expected, "{listed:?}");
     }
 }
+
+#[test]
+fn a_machine_that_needs_a_reboot_has_no_problem() {
+    let mut node = create_node("ready");
+    let limitations = &mut node.description.get_or_insert_default().limitations;
+    limitations.insert(wharf_model::REBOOT_TOPIC.to_owned(), "it has updates".to_owned());
+    assert!(find_node_problem(&node).is_none());
+}
