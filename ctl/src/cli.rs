@@ -52,7 +52,7 @@ pub use image::{
     PushImage, RegistryArgs, Save,
 };
 pub use job::JobCommand;
-pub use machine::{AddMachines, Doctor, JoinCommand, MachineCommand, RemoveMachine, Upgrade};
+pub use machine::{AddMachines, Doctor, JoinCommand, MachineCommand, RebootMachines, RemoveMachine, Upgrade};
 pub use network::{CreateNetwork, NetworkCommand};
 pub use notify::{AddTarget, NotifyCommand, Severity, SilencedProblems};
 pub use proxy::{ProxyCommand, ProxyLogs, ProxySettings};

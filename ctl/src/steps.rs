@@ -13,6 +13,7 @@ pub(crate) mod lists;
 pub(crate) mod losses;
 mod move_progress;
 pub(crate) mod nodes;
+pub(crate) mod rebalancing;
 pub(crate) mod registry_logins;
 pub(crate) mod restarts;
 pub(crate) mod restore_points;

@@ -95,6 +95,11 @@ cut_power() {
     process=$(cat "$work/$1.pid")
     pgrep -P "$process" | xargs -r kill -KILL
     wait "$process" || true
+    unplug_machine "$1"
+}
+
+# unplug_machine NAME: removes the network and the mounts of a machine that has ended.
+unplug_machine() {
     "${on_router[@]}" ip link del "to-$1"
     ip netns del "$bridge-$1"
     umount --recursive "$work/$1/root"

@@ -257,12 +257,13 @@ Examples:
   wharf controller rm c3            Remove it permanently"
     )]
     Controller(ControllerCommand),
-    /// Add machines to the cluster and remove them, through SSH
+    /// Add, reboot and remove machines, through SSH
     #[command(
         subcommand,
         after_help = "\
 Examples:
   wharf machine add root@203.0.113.7 --from target/package
+  wharf machine reboot --all --if-needed
   wharf machine rm a3 --volumes"
     )]
     Machine(super::MachineCommand),

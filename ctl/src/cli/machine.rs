@@ -34,6 +34,19 @@ Examples:
   wharf machine command --from https://files.example.org/wharf
   wharf machine command --from https://files.example.org/wharf --cloud-init > user-data")]
     Command(JoinCommand),
+    /// Patch and reboot machines, one at a time
+    ///
+    /// Shows a plan. Then it drains each machine, runs your command there, reboots it, and waits until its
+    /// programs, standbys and services work again. The order keeps the majority of the controllers, and lets
+    /// a database with a standby change its node once. At the end, replicas are spread again.
+    ///
+    /// A failure stops it before the next machine. To continue, run it again.
+    #[command(after_help = "\
+Examples:
+  wharf machine reboot --all --run 'apt-get update && apt-get -y upgrade' --if-needed
+  wharf machine reboot --all --dry-run
+  wharf machine reboot a1 a2")]
+    Reboot(RebootMachines),
     /// Drain a machine, remove it from the cluster, and clean it up
     ///
     /// Refuses to leave data behind, to stop tasks that cannot run elsewhere, and to endanger the majority of
@@ -88,6 +101,34 @@ pub struct JoinCommand {
     /// Print user data for cloud-init
     #[arg(long)]
     pub cloud_init: bool,
+}
+
+#[derive(Debug, Args)]
+pub struct RebootMachines {
+    /// Names of nodes, or machines as ssh names them
+    #[arg(required_unless_present = "all", value_name = "NODE")]
+    pub machines: Vec<String>,
+    /// Take all machines of the cluster
+    #[arg(long, conflicts_with = "machines")]
+    pub all: bool,
+    /// Command that bash runs as root on each machine, after its drain and before its reboot
+    #[arg(long, value_name = "COMMAND")]
+    pub run: Option<String>,
+    /// Reboot a machine only if it has a new kernel, or a package has asked for a reboot
+    #[arg(long)]
+    pub if_needed: bool,
+    /// Machine that was not added with wharf machine add, or that you reach differently; can be repeated
+    #[arg(long, value_name = "[USER@]HOST")]
+    pub ssh: Vec<String>,
+    /// Node to leave out of --all; can be repeated
+    #[arg(long, value_name = "NODE", conflicts_with = "machines")]
+    pub skip: Vec<String>,
+    /// Print the plan, and change nothing
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Do not prompt for confirmation
+    #[arg(short, long)]
+    pub yes: bool,
 }
 
 #[derive(Debug, Args)]

@@ -2,7 +2,10 @@
 //! that it shares with other commands.
 
 use crate::{
-    cli::{AddMachines, Doctor, JoinCommand, MachineCommand, RemoveMachine, RestoreOnMachine, Upgrade},
+    cli::{
+        AddMachines, Doctor, JoinCommand, MachineCommand, RebootMachines, RemoveMachine, RestoreOnMachine,
+        Upgrade,
+    },
     client::Client,
     contexts::Contexts,
     failure::Result,
@@ -11,6 +14,7 @@ use crate::{
         adoptions, backup_files,
         follow::{self, Scope},
         nodes::{drain::Drain, drain_progress::WaitLimit, evacuation, removal},
+        rebalancing,
     },
 };
 use async_trait::async_trait;
@@ -18,9 +22,10 @@ use std::{path::Path, time::Duration};
 use wharf_machines::{
     add,
     cluster_steps::{self, ClusterSteps},
-    doctor, join_command, options, remove, upgrade,
+    doctor, join_command, options, reboot, remove, upgrade,
 };
-use wharf_proto::v1::{Loss, Node, StrandedService};
+use wharf_model::{Availability, keywords::Keyword};
+use wharf_proto::v1::{Loss, Node, RebalanceMove, StrandedService};
 
 /// Runs a subcommand of `wharf machine`.
 ///
@@ -39,6 +44,12 @@ pub(super) async fn run<'a>(
         }
         MachineCommand::Command(JoinCommand { from, cloud_init }) => {
             join_command::print(open_client()?, &options::JoinCommand { from, cloud_init }).await
+        }
+        MachineCommand::Reboot(args) => {
+            let RebootMachines { machines, all, run, if_needed, ssh, skip, dry_run, yes } = args;
+            let machines = if all { Vec::new() } else { machines };
+            let args = options::RebootMachines { machines, run, if_needed, ssh, skip, dry_run, yes };
+            Box::pin(reboot::reboot(open_client()?, &args, &steps)).await
         }
         MachineCommand::Rm(RemoveMachine {
             machine,
@@ -118,6 +129,17 @@ impl ClusterSteps for Steps {
         prints_impact: bool,
     ) -> Result<Vec<StrandedService>> {
         evacuation::evacuate(&self.convert_drain(drain), /* detach */ false, prints_impact).await
+    }
+
+    async fn set_availability(&self, client: &Client, node: &str, availability: Availability) -> Result<()> {
+        evacuation::set_availability(client, node, availability.keyword(), /* is_paced */ false)
+            .await
+            .map(drop)
+    }
+
+    async fn rebalance(&self, client: &Client, moves: &[RebalanceMove]) -> Result<()> {
+        // It prints each task that has stayed.
+        rebalancing::replace_tasks(client, moves, self.limit.time).await.map(drop)
     }
 
     async fn remove_node(&self, client: &Client, name: &str) -> Result<()> {

@@ -1,4 +1,4 @@
-//! Adds, upgrades, restores and removes machines with systemd through SSH.
+//! Adds, upgrades, reboots, restores and removes machines with systemd through SSH.
 
 use crate::{
     package::run_script,
@@ -75,6 +75,11 @@ fn machines_are_added_and_upgraded() {
 #[test]
 fn machines_leave() {
     run_script("test-machines", &["leaving"]);
+}
+
+#[test]
+fn machines_reboot_in_turn_under_load() {
+    run_script("test-machines", &["rebooting"]);
 }
 
 #[test]

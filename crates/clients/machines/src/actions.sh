@@ -9,6 +9,8 @@ roles=(controller agent registry)
 upgrade_mark=$data/upgrade
 # Exists from the end of a cluster until its last machine has no programs. It has the id of the cluster.
 ending_mark=$data/ending
+# Has the progress of `wharf machine reboot` on this machine, until the command has finished with all machines.
+reboot_record=$data/reboot
 machine_lock=/run/wharf-machine.lock
 level_hold=/etc/systemd/system/wharf-controller.service.d/upgrade.conf
 
@@ -35,6 +37,12 @@ list_ports() {
     grep -h "^ *[^ ]* [^ ]* [^ ]* $2 " "/proc/net/$1" "/proc/net/${1}6" | while read -r _ address _; do
         echo "port=$((16#${address##*:}))/$1"
     done | sort -u
+}
+
+# Succeeds if a package has asked for a reboot, or a kernel was installed after the boot. The agent has the same rules.
+needs_reboot() {
+    [ -e /run/reboot-required ] || [ -e /run/reboot-needed ] ||
+        [ -n "$(find /boot/ -maxdepth 1 -name 'vmlinuz-*' -newerct "@$(sed -n 's/^btime //p' /proc/stat)")" ]
 }
 
 # print_facts [CONTROLLER...]: prints NAME=VALUE for what the checks need. Changes nothing.
@@ -65,6 +73,9 @@ print_facts() {
     [ -e "$settings/controller.env" ] || echo unconfigured=controller
     [ ! -e "$upgrade_mark" ] || echo "upgraded_from=$(cat "$upgrade_mark")"
     [ ! -e "$ending_mark" ] || echo "ending=$(cat "$ending_mark")"
+    needs_reboot && echo needs=reboot
+    # After a day, a command is a new one, and no repetition.
+    find "$reboot_record" -mmin -1440 -exec sed 's/^/reboot./' '{}' +
     grep -q -e --bootstrap -e --restore "$settings/controller.env" && echo feature=bootstrap
     grep -q -e --restore "$settings/controller.env" && echo feature=restored
     for role in "${roles[@]}"; do
@@ -180,7 +191,7 @@ remove_members() {
     # The directory of a controller has the keys of the cluster. Only the identity tells of which one, so it goes last.
     ! has_joined controller || find "$data/controller/" -mindepth 1 -maxdepth 1 ! -name identity -exec rm -rf '{}' +
     rm -rf "$data"/{controller,registry}/identity "$settings"/{controller,agent,registry}.env "$upgrade_mark" "$level_hold" "$downloads" \
-        "$former_addresses"
+        "$former_addresses" "$reboot_record"
     systemctl daemon-reload
     [ ! -d "$data/registry" ] || echo "kept the images of the registry in $data/registry"
 }
@@ -189,7 +200,7 @@ remove_members() {
 lock_cluster() {
     local file=/run/wharf-upgrade.lock
     exec 9>>"$file"
-    flock --wait 3 9 || die "another wharf upgrade is running; wait for it. If its client is lost, end process $(cat "$file") on this machine"
+    flock --wait 3 9 || die "another upgrade or reboot is running; wait for it. If its client is lost, end process $(cat "$file") on this machine"
     echo $$ >"$file"
     echo locked
     read -r _ || true
@@ -241,3 +252,28 @@ finish_upgrade() {
     ! is_wanted registry || systemctl restart wharf-registry
     rm "$upgrade_mark"
 }
+
+# write_reboot_record LINE...
+write_reboot_record() {
+    printf '%s\n' "$@" >"$reboot_record.new"
+    sync "$reboot_record.new"
+    mv "$reboot_record.new" "$reboot_record"
+    sync "$data"
+}
+
+remove_reboot_record() { rm -f "$reboot_record"; }
+
+# run_user_command COMMAND: its output goes to a file, so that a lost connection does not end a package manager in the middle of its work.
+run_user_command() {
+    local log=/var/log/wharf-reboot.log status=0
+    lock_machine
+    install -m 600 /dev/null "$log"
+    (cd / && DEBIAN_FRONTEND=noninteractive exec bash -c "$1") </dev/null >"$log" 2>&1 9>&- || status=$?
+    [ "$status" != 0 ] || return 0
+    # The message must begin a line, even if the output does not end one.
+    printf '%s\n' "$(tail -n 20 "$log")" >&2
+    die "the command of --run has failed with exit code $status; see its output above, and in $log"
+}
+
+# The delay lets this call return before sshd stops.
+start_reboot() { systemd-run --quiet --on-active=1 --timer-property=AccuracySec=100ms systemctl reboot; }

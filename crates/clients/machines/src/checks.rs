@@ -24,7 +24,7 @@ const TOLERATED_CLOCK_ERROR: u64 = 5;
 /// are issued, so a smaller error does not invalidate them.
 const MAX_CLOCK_ERROR: u64 = 12 * 3600;
 /// Number of log entries that a healthy controller may lack while the cluster is busy.
-const MAX_BEHIND: u64 = 1000;
+pub(super) const MAX_BEHIND: u64 = 1000;
 /// Ports that each program needs.
 const PORTS: [(&str, &[&str]); 3] = [
     (CONTROLLER, &["7400/tcp", "2376/tcp", "7480/tcp"]),

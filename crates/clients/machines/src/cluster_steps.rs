@@ -4,9 +4,10 @@
 use crate::{client::Client, failure::Result};
 use async_trait::async_trait;
 use std::{path::Path, time::Duration};
-use wharf_proto::v1::{Loss, Node, StrandedService};
+use wharf_model::Availability;
+use wharf_proto::v1::{Loss, Node, RebalanceMove, StrandedService};
 
-/// Drain of the node of a machine that leaves.
+/// Drain of the node of a machine that leaves or reboots.
 pub struct Drain<'a> {
     /// Client of the node's cluster.
     pub client: &'a Client,
@@ -32,6 +33,12 @@ pub trait ClusterSteps {
 
     /// Drains the node, and waits until its tasks have left. Returns the services that lack replicas.
     async fn evacuate(&self, drain: &Drain<'_>, prints_impact: bool) -> Result<Vec<StrandedService>>;
+
+    /// Ends the drain of a node.
+    async fn set_availability(&self, client: &Client, node: &str, availability: Availability) -> Result<()>;
+
+    /// Replaces tasks by tasks on other nodes.
+    async fn rebalance(&self, client: &Client, moves: &[RebalanceMove]) -> Result<()>;
 
     /// Removes a drained node whose agent was stopped, even if it still counts as ready.
     async fn remove_node(&self, client: &Client, name: &str) -> Result<()>;

@@ -1,8 +1,8 @@
 //! `wharf machine`, `wharf upgrade` and `wharf doctor`: the work on machines through SSH.
 //!
 //! The module `shell` runs the functions of the script `actions.sh` on a machine. Each command first reads
-//! the machine's state (module `facts`), and derives its steps from that. No step depends on a record, so
-//! running it again continues after an interruption.
+//! the machine's state (module `facts`), and derives its steps from that. So running it again continues after
+//! an interruption.
 
 // Its macros replace `eprint!` and `eprintln!`.
 #[macro_use]
@@ -23,11 +23,14 @@ pub mod options;
 mod probe;
 mod programs;
 mod proof;
+pub mod reboot;
 pub mod redundancy;
 pub mod registry;
 mod release;
 pub mod remove;
+mod selection;
 mod shell;
+mod stability;
 mod steps;
 mod sudo;
 pub mod uninstalls;

@@ -10,6 +10,7 @@ use crate::{
     proof::ProvenNode,
 };
 
+use std::collections::BTreeMap;
 use wharf_proto::v1::{
     Controller, GetProxyRequest, GetRequest, Kind, Node, ProxyDescription, SetNodeLabelsRequest,
 };
@@ -81,13 +82,20 @@ pub(super) async fn fetch_proxy(client: &Client) -> Option<ProxyDescription> {
 
 /// Sets a label that leads later commands to the machine of a node.
 pub(super) async fn label_node(client: &Client, node: &ProvenNode, name: &str, value: String) -> Result<()> {
-    let set = [(name.to_owned(), value)].into();
-    let request = SetNodeLabelsRequest {
-        request_id: request_id(),
-        node: node.id().to_owned(),
-        set,
-        remove: Vec::new(),
-    };
+    change_labels(client, node, [(name.to_owned(), value)].into(), Vec::new()).await
+}
+
+pub(super) async fn remove_label(client: &Client, node: &ProvenNode, name: &str) -> Result<()> {
+    change_labels(client, node, BTreeMap::new(), vec![name.to_owned()]).await
+}
+
+async fn change_labels(
+    client: &Client,
+    node: &ProvenNode,
+    set: BTreeMap<String, String>,
+    remove: Vec<String>,
+) -> Result<()> {
+    let request = SetNodeLabelsRequest { request_id: request_id(), node: node.id().to_owned(), set, remove };
     client.write(request, |mut api, request| async move { api.set_node_labels(request).await }).await?;
     Ok(())
 }

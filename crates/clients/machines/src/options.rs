@@ -65,6 +65,24 @@ pub struct RemoveMachine {
     pub yes: bool,
 }
 
+/// Options of `wharf machine reboot`.
+pub struct RebootMachines {
+    /// Names of nodes, or machines as ssh names them. Empty for all machines.
+    pub machines: Vec<String>,
+    /// Shell command that each machine runs before its reboot.
+    pub run: Option<String>,
+    /// Reboots only the machines whose updates need that.
+    pub if_needed: bool,
+    /// Machines whose destination for ssh the cluster does not know.
+    pub ssh: Vec<String>,
+    /// Members to leave as they are.
+    pub skip: Vec<String>,
+    /// Stops after the plan.
+    pub dry_run: bool,
+    /// Asks for no confirmation.
+    pub yes: bool,
+}
+
 /// Options of `wharf upgrade`.
 pub struct Upgrade {
     /// Packages to install: a directory on this computer, or a URL.

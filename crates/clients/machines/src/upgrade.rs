@@ -13,22 +13,21 @@ mod health;
 mod plan;
 
 use crate::{
-    checks,
     client::Client,
     cluster_steps::ClusterSteps,
     facts::{AGENT, CONTROLLER, Machine, REGISTRY},
     failure::{Failure, Result},
-    members::{Members, SSH_LABEL},
+    members::Members,
     options::Upgrade,
     output::{advise_wharf, print_line},
     prompts::confirm,
     release::{Package, Release},
+    selection::{Selection, rank},
     shell::RunningAction,
     steps::{advise, run_all},
 };
 use plan::Work;
 use wharf_model::NodeState;
-use wharf_proto::v1::Node;
 
 const UNCHANGED: &str = "No machine was changed";
 
@@ -120,11 +119,17 @@ async fn confirm_open_ports(client: &Client, yes: bool) -> Result<()> {
 async fn prepare(client: &Client, args: &Upgrade, release: &Release) -> Result<(RunningAction, Vec<Step>)> {
     let members = Members::fetch(client).await?;
     plan::check_versions(&members).map_err(|reason| Failure::failed(reason.to_string()))?;
-    let mut machines = find_machines(&members, args).await?;
+    let selection = Selection {
+        ssh: &args.ssh,
+        skip: &args.skip,
+        nodes: members.nodes.iter().collect(),
+        controllers: members.controllers.iter().collect(),
+    };
+    let mut machines = selection.find_machines(&members).await?;
     let lock = lock_cluster(&machines, &members).await?;
     // Another upgrade may have changed the machines before the lock was taken.
     run_all(machines.iter_mut().map(Machine::refresh)).await?;
-    machines.sort_by_key(|machine| plan::rank(&machine.facts, &members));
+    machines.sort_by_key(|machine| rank(&machine.facts, &members));
     let steps = run_all(machines.into_iter().map(|machine| plan_step(machine, release))).await?;
     if let Some(other) = steps.iter().find(|step| step.package.version != steps[0].package.version) {
         let first = &steps[0].package.name;
@@ -135,60 +140,6 @@ async fn prepare(client: &Client, args: &Upgrade, release: &Release) -> Result<(
     }
     steps.iter().try_for_each(|step| step.check_upgraded_node(&members))?;
     Ok((lock, steps))
-}
-
-/// Logs in to the machines of all members, except the skipped ones. The destinations come from `--ssh`, and
-/// for the remaining nodes from their label `wharf.ssh`.
-///
-/// # Errors
-/// If a login fails, a machine is not a member of this cluster, or the machine of a member is not found.
-async fn find_machines(members: &Members, args: &Upgrade) -> Result<Vec<Machine>> {
-    if let Some(unknown) = args.skip.iter().find(|name| members.nodes.iter().all(|node| node.name != **name))
-    {
-        return Err(Failure::not_found(format!("--skip: there is no node {unknown}")));
-    }
-    let list_missing_nodes = |machines: &[Machine]| -> Vec<&Node> {
-        let is_found =
-            |node: &Node| machines.iter().any(|machine| members.find_node(&machine.facts) == Some(node));
-        members.nodes.iter().filter(|node| !args.skip.contains(&node.name) && !is_found(node)).collect()
-    };
-    let mut found = Machine::inspect_all(&args.ssh, &[]).await?;
-    let labelled: Vec<String> =
-        list_missing_nodes(&found).iter().filter_map(|node| node.labels.get(SSH_LABEL).cloned()).collect();
-    let advice =
-        "To reach a machine differently, use --ssh USER@HOST. To leave out its node, use --skip NODE";
-    found.extend(Machine::inspect_all(&labelled, &[]).await.map_err(|failure| advise(failure, advice))?);
-
-    let mut machines: Vec<Machine> = Vec::new();
-    for machine in found {
-        let name = &machine.shell.name;
-        let facts = &machine.facts;
-        if let Some(finding) = checks::check_membership(name, facts, members) {
-            return Err(Failure::failed(finding.text));
-        }
-        if !facts.is_member() {
-            return Err(Failure::failed(format!("{name} is no machine of this cluster\n{advice}")));
-        }
-        let is_skipped = members.find_node(facts).is_some_and(|node| args.skip.contains(&node.name));
-        if !is_skipped && !machines.iter().any(|other| other.is_same(&machine)) {
-            machines.push(machine);
-        }
-    }
-    let missing_controllers = members.controllers.iter().filter(|controller| {
-        machines.iter().all(|machine| machine.facts.find_id(CONTROLLER) != Some(&controller.id))
-    });
-    let missing = missing_controllers.map(|controller| format!("controller {}", controller.name));
-    let missing: Vec<String> = missing
-        .chain(list_missing_nodes(&machines).iter().map(|node| format!("node {}", node.name)))
-        .collect();
-    if !missing.is_empty() {
-        return Err(Failure::usage(format!(
-            "the machines of these members are unknown or skipped: {}; name each with --ssh USER@HOST. Only nodes without a \
-             controller can be left out with --skip",
-            missing.join(", ")
-        )));
-    }
-    Ok(machines)
 }
 
 /// Takes a lock that keeps two upgrades from restarting controllers at the same time. The lock is on the
@@ -266,7 +217,7 @@ impl Step {
 async fn finish(client: &Client, mut steps: Vec<&Step>) -> Result<()> {
     // The leader may have changed during the restarts, so the order is computed again.
     let members = Members::fetch(client).await?;
-    steps.sort_by_key(|step| plan::rank(&step.machine.facts, &members));
+    steps.sort_by_key(|step| rank(&step.machine.facts, &members));
     for Step { machine, .. } in steps {
         if machine.facts.is_wanted(CONTROLLER) || machine.facts.is_wanted(REGISTRY) {
             eprintln!("{}: finishing", machine.shell.name);

@@ -3,26 +3,23 @@
 use super::balance_settings::set_balance;
 use crate::{
     cli::{Format, Rebalance, Switch},
-    client::{Client, request_id},
+    client::Client,
     failure::{Failure, Result},
     names::{self, ResolvedName},
     operations::shortfalls::count_tasks,
     output::{Table, advise_wharf, print_line, print_value},
     prompts::confirm,
-    steps::task_moves::request_move,
+    steps::{rebalancing::replace_tasks, task_moves::request_move},
 };
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
 use wharf_model::{RebalanceGoal, keywords::Keyword};
 use wharf_proto::v1::{
-    PlanRebalanceRequest, RebalanceMove, RebalancePlan, RebalanceRequest, RebalancedNode, RebalancedService,
-    Task, rebalance_progress::Stage,
+    PlanRebalanceRequest, RebalanceMove, RebalancePlan, RebalancedNode, RebalancedService, Task,
 };
 use wharf_units::text::clean_output_line;
 
 /// Time for which a node must have been ready before automatic rebalancing moves tasks to it or from it.
 const DEFAULT_STABLE_TIME: Duration = Duration::from_secs(300);
-const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// Runs the command.
 ///
@@ -47,7 +44,10 @@ pub(crate) async fn rebalance(client: &Client, args: Rebalance, wait_timeout: Du
     let (moved, advice) = if args.live {
         (move_with_memory(client, &plan.moves).await?, "to replace the others instead: wharf rebalance")
     } else {
-        (replace(client, &plan.moves, wait_timeout).await?, "to see where the others run: wharf get tasks")
+        (
+            replace_tasks(client, &plan.moves, wait_timeout).await?,
+            "to see where the others run: wharf get tasks",
+        )
     };
     if moved < plan.moves.len() {
         return Err(Failure::failed(format!("moved {moved} of {tasks}; {advice}")));
@@ -68,48 +68,6 @@ async fn resolve_names(client: &Client, given: &[String]) -> Result<Vec<String>>
         ))),
     };
     names::resolve(client, given).await?.into_iter().map(convert).collect()
-}
-
-/// Moves tasks by replacing them, and prints the results. Returns the number of moved tasks.
-///
-/// The same request is sent repeatedly. Each time, the leader starts the moves that can begin now, and
-/// reports the stage of every move. So no further move starts after this command has ended.
-async fn replace(client: &Client, moves: &[RebalanceMove], wait_timeout: Duration) -> Result<usize> {
-    let mut stages = vec![Stage::Waiting; moves.len()];
-    let mut last_change = Instant::now();
-    loop {
-        let request = RebalanceRequest { request_id: request_id(), moves: moves.to_vec() };
-        let response =
-            client.write(request, |mut api, request| async move { api.rebalance(request).await }).await?;
-        for ((step, last_stage), progress) in moves.iter().zip(&mut stages).zip(&response.moves) {
-            let stage = progress.stage();
-            if *last_stage == stage {
-                continue;
-            }
-            *last_stage = stage;
-            last_change = Instant::now();
-            let RebalanceMove { name, to, .. } = step;
-            let reason = clean_output_line(&progress.reason);
-            match stage {
-                Stage::Waiting | Stage::Moving => {}
-                Stage::Done => print_line(&format!("task {name} is now on {to}"))?,
-                Stage::Failed => eprintln!("the move of {name} to {to} has failed: {reason}"),
-                Stage::Skipped => eprintln!("task {name} stays: {reason}"),
-            }
-        }
-        if !stages.iter().any(|stage| matches!(stage, Stage::Waiting | Stage::Moving)) {
-            return Ok(stages.iter().filter(|stage| **stage == Stage::Done).count());
-        }
-        if last_change.elapsed() > wait_timeout {
-            return Err(Failure::failed(format!(
-                "no move has ended for {}; those that have begun go on, and no other one starts; to see \
-                 them: {}",
-                humantime::format_duration(wait_timeout),
-                advise_wharf(["get", "tasks"])
-            )));
-        }
-        sleep(POLL_INTERVAL).await;
-    }
 }
 
 /// Moves one task after the other, and prints the results. Returns the number of moved tasks.

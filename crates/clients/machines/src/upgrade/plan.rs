@@ -1,11 +1,11 @@
-//! Decides what `wharf upgrade` does on each machine, and in which order. It has no side effects.
+//! Decides what `wharf upgrade` does on each machine. It has no side effects.
 //!
 //! The decisions follow from the machine's `Facts`, so an interrupted upgrade can continue. The fact
 //! `upgraded_from` exists only while an upgrade is unfinished. It holds the version to which the machine can
 //! go back, and is empty once the last step has begun.
 
 use crate::{
-    facts::{Facts, Program, REGISTRY},
+    facts::{Facts, REGISTRY},
     members::Members,
     release::compare_versions,
 };
@@ -93,25 +93,9 @@ pub(super) fn find_work(facts: &Facts, version: &str) -> Result<Work> {
     })
 }
 
-/// Returns the position of a machine in the order of the upgrade; lower comes first.
-///
-/// Machines that a previous attempt has broken come first, because the others wait for their health. Then
-/// come the followers, and then the leader, so that the leadership changes only once. Machines without a
-/// controller are last.
-pub(super) fn rank(facts: &Facts, members: &Members) -> u8 {
-    match members.find_controller(facts) {
-        Some(controller) if !controller.reachable => 0,
-        _ if facts.programs.iter().any(Program::is_failing) => 1,
-        Some(controller) if controller.role != "leader" => 2,
-        Some(_) => 3,
-        None => 4,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::facts::{AGENT, CONTROLLER};
     use wharf_proto::v1::{Node, NodeDescription};
 
     fn plan(changes: &str, version: &str) -> Result<[bool; 3]> {
@@ -167,21 +151,5 @@ mod tests {
                 .contains("/opt/wharf-agent")
         );
         assert!(plan("installation=", "1.2.0").unwrap_err().to_string().contains("by hand"));
-    }
-
-    #[test]
-    fn broken_machines_come_first_then_followers_the_leader_and_nodes() {
-        let mut members = Members::example(3);
-        members.controllers[2].reachable = false;
-        let machines = [
-            ("", CONTROLLER, "c3"),
-            ("agent.state=failed", AGENT, "n2"),
-            ("", CONTROLLER, "c2"),
-            ("", CONTROLLER, "c1"),
-            ("", AGENT, "n1"),
-        ];
-        let ranks =
-            machines.map(|(changes, role, id)| rank(&Facts::example(changes, &[(role, id)]), &members));
-        assert!(ranks.is_sorted_by(|first, second| first < second), "{ranks:?}");
     }
 }
