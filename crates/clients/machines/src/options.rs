@@ -51,12 +51,32 @@ pub struct JoinCommand {
 pub struct RemoveMachine {
     /// Name of the node, or the machine as ssh names it.
     pub machine: String,
+    /// Node that gets a controller before the machine's controller leaves.
+    pub controller_to: Option<String>,
     /// First moves the volumes that services use.
     pub volumes: bool,
     /// Stops all tasks together, and does not wait for their successors.
     pub at_once: bool,
     /// Leaves data on the machine, and stops tasks that cannot run elsewhere.
     pub force: bool,
+    /// Stops after the plan.
+    pub dry_run: bool,
+    /// Asks for no confirmation.
+    pub yes: bool,
+}
+
+/// Options of `wharf machine reboot`.
+pub struct RebootMachines {
+    /// Names of nodes, or machines as ssh names them. Empty for all machines.
+    pub machines: Vec<String>,
+    /// Shell command that each machine runs before its reboot.
+    pub run: Option<String>,
+    /// Reboots only the machines whose updates need that.
+    pub if_needed: bool,
+    /// Machines whose destination for ssh the cluster does not know.
+    pub ssh: Vec<String>,
+    /// Members to leave as they are.
+    pub skip: Vec<String>,
     /// Stops after the plan.
     pub dry_run: bool,
     /// Asks for no confirmation.

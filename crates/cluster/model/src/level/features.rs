@@ -486,6 +486,8 @@ impl Level {
 impl Level {
     /// Nodes of one site encrypt their traffic too, unless their network is private.
     pub const ENCRYPTION_WITHIN_SITE: Level = Level::TENTH;
+    /// A service can prefer the tasks of the sender's node and site.
+    pub const NEAR_TRAFFIC: Level = Level::TENTH;
 }
 
 /// Features of level 10 for queries about the past.
@@ -503,4 +505,12 @@ impl Level {
     pub const TRIALS_WITH_RELEASES: Level = Level::TENTH;
     /// The facts that older levels have stored only in sentences are fields.
     pub const TYPED_FACTS: Level = Level::TENTH;
+}
+
+/// Features of level 10 for capacity.
+impl Level {
+    /// A node keeps memory and processor time for its system.
+    pub const SYSTEM_RESERVES: Level = Level::TENTH;
+    /// An update changes a service between replicated and global.
+    pub const MODE_CHANGES: Level = Level::TENTH;
 }

@@ -1,6 +1,6 @@
 //! Nodes: the machines that run agents.
 
-use super::{CsiPlugin, Drain, NodeDevice, NodeVolumes, PluginScope, is_default};
+use super::{CsiPlugin, Drain, NodeDevice, NodeVolumes, PluginScope, Reservation, is_default};
 use crate::ids::{NodeId, Timestamp};
 use imbl::OrdSet;
 use serde::{Deserialize, Serialize};
@@ -9,6 +9,10 @@ use std::{collections::BTreeMap, fmt, sync::Arc};
 /// Label of a node with the SSH destination, such as `root@host`, at which a client has reached its machine.
 /// It is only a hint: the certificates on the machine prove which node it is.
 pub const SSH_LABEL: &str = "wharf.ssh";
+/// Label of a node that `wharf machine reboot` has drained. Its value is the availability that the node had.
+pub const REBOOT_LABEL: &str = "wharf.reboot";
+/// Topic of the limitation of a node whose machine needs a reboot. It is a notice, and no problem.
+pub const REBOOT_TOPIC: &str = "reboot";
 /// Topic of the limitation of a node with open ports that its firewall does not admit.
 pub const FIREWALL_TOPIC: &str = "firewall";
 
@@ -170,6 +174,9 @@ pub struct NodeDescription {
     pub nano_cpus: u64,
     /// Memory in bytes.
     pub memory: u64,
+    /// Part of the CPUs and the memory that is kept for the system and for Wharf's programs.
+    #[serde(skip_serializing_if = "is_default")]
+    pub system_reserve: Reservation,
     /// Mounted cgroup versions.
     pub cgroups: CgroupMode,
     /// Names of the available OCI runtimes; the first is the default.
@@ -299,6 +306,15 @@ pub enum TroubleCause {
 }
 
 impl NodeDescription {
+    /// Returns the CPUs and the memory that new tasks may reserve together.
+    #[must_use]
+    pub fn find_task_capacity(&self) -> Reservation {
+        Reservation {
+            nano_cpus: self.nano_cpus.saturating_sub(self.system_reserve.nano_cpus),
+            memory: self.memory.saturating_sub(self.system_reserve.memory),
+        }
+    }
+
     /// Returns whether the agent runs without root, by the label that such an agent sets.
     #[must_use]
     pub fn is_rootless(&self) -> bool {
