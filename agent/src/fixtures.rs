@@ -9,7 +9,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-/// Copy of parts of an agent's directories, in `data` and `run`.
+/// Copy of parts of an agent's directories, in `data` and `run`. `reset` has files that a reset has kept.
 pub(crate) struct StoredNode(tempfile::TempDir);
 
 impl StoredNode {

@@ -84,6 +84,7 @@ mod tests {
 
     use super::super::sample::{Series, Subject, Totals, Value};
     use super::*;
+    use crate::fixtures::StoredNode;
 
     const START: u64 = 20_000 * DAY;
 
@@ -110,6 +111,16 @@ mod tests {
         Archive::new(&fixture).read(MINUTE, START..u64::MAX, &mut |sample| series.extend(sample.series));
         let web = series.iter().filter(|series| series.subject.name == "shop/web");
         assert!(web.map(|series| series.totals.get(Value::MemoryKibSeconds)).sum::<u64>() > 0);
+    }
+
+    #[test]
+    fn the_history_of_level_10_names_replicas() {
+        let node = StoredNode::unpack(10);
+        let mut replicas = Vec::new();
+        Archive::new(&node.find("data/history")).read(MINUTE, START..u64::MAX, &mut |sample| {
+            replicas.extend(sample.series.iter().filter_map(|series| series.subject.format_replica()));
+        });
+        assert!(replicas.iter().any(|name| name == "shop/web.1"), "{replicas:?}");
     }
 
     #[test]

@@ -46,3 +46,23 @@ fn read_file(path: &Path) -> Option<String> {
     file.take(2 * MAX_LOG_BYTES).read_to_end(&mut bytes).ok()?;
     Some(String::from_utf8_lossy(&bytes).into_owned())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::StoredNode;
+
+    #[test]
+    fn the_access_log_of_level_10_names_tasks() {
+        let node = StoredNode::unpack(10);
+        let is_found = |name: &str| {
+            let request = ReadProxyLogRequest {
+                tail: 1,
+                names: vec![name.to_owned()],
+                ..ReadProxyLogRequest::default()
+            };
+            !search(&node.find("data/proxy"), &request).concat().is_empty()
+        };
+        assert!(is_found("shop/web.1") && !is_found("shop/web.2"));
+    }
+}

@@ -87,4 +87,10 @@ mod tests {
         let views = StoredNode::unpack(9).read_json::<ClusterView>("data/lasting-networks.json");
         assert!(!views[0].networks.is_empty() && !views[0].services.is_empty(), "{views:?}");
     }
+
+    #[test]
+    fn the_copy_of_level_10_has_near_traffic() {
+        let view = StoredNode::unpack(10).read_json::<ClusterView>("data/lasting-networks.json").remove(0);
+        assert!(view.node.is_some() && view.services.values().any(|service| service.near), "{view:?}");
+    }
 }

@@ -35,6 +35,8 @@ fn run_script(cluster: &Cluster, mut shell: Command, script: &str) {
     shell.env("PATH", format!("{}:{}", program_directory().display(), env::var("PATH").expect("a path")));
     shell.env("WHARF_CONFIG_DIR", cluster.path("client")).env("REGISTRY", cluster.registry_address());
     shell.env("RUN_A1", cluster.agent_dirs(0).0);
+    let host = cluster.agent_host(0);
+    shell.env("NETWORK_A1", host.network()).env("ADDRESS_A1", &host.address);
     for (name, process) in [("C1", cluster.controller(0)), ("A1", cluster.agent(0)), ("A2", cluster.agent(1))]
     {
         let pid = process.map(Process::pid).expect("the program runs");

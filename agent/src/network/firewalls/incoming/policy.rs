@@ -158,3 +158,15 @@ impl Policy {
         self.history.admitted.iter().any(|(own, range)| *own == protocol && range.numbers().contains(&number))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::StoredNode;
+
+    #[test]
+    fn the_history_of_level_10_has_the_admitted_ports() {
+        let policy = Policy::new(StoredNode::unpack(10).read_json::<History>("data/firewall.json").remove(0));
+        assert!(policy.was_admitted((Protocol::Tcp, 9000)) && !policy.was_admitted((Protocol::Tcp, 9001)));
+    }
+}

@@ -137,6 +137,17 @@ fn a_snapshot_of_level_9_is_restored_and_stays_as_it_is() {
 }
 
 #[test]
+fn a_snapshot_of_level_10_has_its_owner_also_after_a_reset() {
+    let node = StoredNode::unpack(10);
+    let [point, directory] = ["data/volumes", "reset/volumes"].map(|volumes| {
+        let snapshots = Snapshots::of(&node.find(volumes), "shop_data").list().unwrap();
+        snapshots.into_iter().find(|snapshot| snapshot.id == "one").unwrap().stack
+    });
+    assert!(point.starts_with("shop"), "{point}");
+    assert_eq!(directory, point);
+}
+
+#[test]
 fn a_snapshot_of_level_10_is_restored() {
     let node = StoredNode::unpack(10);
     let (volumes, data) = (node.find("data/volumes"), node.find("data/volumes/shop_data/_data"));
