@@ -99,8 +99,8 @@ impl<'a> Summary<'a> {
     }
 }
 
-/// Returns the series of the answer to which a subject contributes: the name of its replica, an empty name for
-/// the sum of all replicas, both or none.
+/// Returns the series of the answer to which a subject contributes: the name of its replica, an empty name
+/// for the sum of all replicas, both or none.
 fn select_replicas(query: &UsageQuery, subject: &Subject) -> Vec<String> {
     if subject.kind != query.kind {
         return Vec::new();

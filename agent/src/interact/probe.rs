@@ -1,5 +1,5 @@
-//! Tries a TCP connection from the network namespace of a task, for `wharf doctor TASK HOST:PORT`. All packets
-//! come from that namespace, so the result shows only what a program of the task could find out.
+//! Tries a TCP connection from the network namespace of a task, for `wharf doctor TASK HOST:PORT`. All
+//! packets come from that namespace, so the result shows only what a program of the task could find out.
 
 mod lookup;
 

@@ -10,8 +10,9 @@
 //! * The response gets a field `repeated MissingNode missing_nodes`. Clients print it in JSON, and as the
 //!   text of `wharf_proto::missing_nodes::describe_missing_nodes`.
 //!
-//! An answer that is too long to collect, such as a log, is a stream. Its reader waits in [`wait_for_silence`]
-//! too, because the stream of a node that is cut off does not end. It reports [`name_missing_node`].
+//! An answer that is too long to collect, such as a log, is a stream. Its reader waits in
+//! [`wait_for_silence`] too, because the stream of a node that is cut off does not end. It reports
+//! [`name_missing_node`].
 
 use std::time::Duration;
 

@@ -276,8 +276,8 @@ Examples:
     /// Check the cluster or machines, and suggest corrections
     ///
     /// Without a machine, checks the controllers and nodes, and starts a small container on the nodes to test
-    /// their network. With a service and HOST:PORT, tries that TCP connection from inside a task of the service,
-    /// which needs the role operate. Exits with 1 if it finds a problem.
+    /// their network. With a service and HOST:PORT, tries that TCP connection from inside a task of the
+    /// service, which needs the role operate. Exits with 1 if it finds a problem.
     Doctor(super::Doctor),
     /// Back up the state of the cluster, on a schedule or to a file
     ///

@@ -10,6 +10,7 @@ mod logs;
 mod neighbours;
 mod network_packing;
 mod plans;
+mod proxy_log;
 mod public_calls;
 mod registry;
 mod removals;

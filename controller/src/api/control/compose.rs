@@ -1,5 +1,6 @@
-//! Plans and applies stacks that a request gives as a Compose file. The controller takes the steps of a client,
-//! and makes their calls in the caller's name. So they pass the same checks as those of `wharf apply`.
+//! Plans and applies stacks that a request gives as a Compose file. The controller takes the steps of a
+//! client, and makes their calls in the caller's name. So they pass the same checks as those of `wharf
+//! apply`.
 
 use std::convert::Infallible;
 

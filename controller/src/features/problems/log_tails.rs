@@ -13,7 +13,7 @@ use wharf_model::{
     KnownSecrets, NodeState, RollbackCause,
     ids::{NodeId, TaskId},
 };
-use wharf_problems::{Kind, ProblemList, TypedProblem, find_logged_task};
+use wharf_problems::{Kind, ProblemList, TypedProblem, append_sentence, find_logged_task};
 use wharf_proto::v1::{LogsRequest, Problem, TaskLogs, open_stream::What, stream_data::Data};
 use wharf_replicated::state::State;
 use wharf_units::text::clean_output;
@@ -144,9 +144,7 @@ fn withdraw_lost_log(problem: &mut Problem, state: &State) {
         None => "The task's log went with its node.".to_owned(),
     };
     problem.remedies.retain(|remedy| remedy.task != task);
-    let separator = if problem.reason.ends_with('.') { " " } else { ". " };
-    problem.reason =
-        if problem.reason.is_empty() { note } else { format!("{}{separator}{note}", problem.reason) };
+    append_sentence(problem, &note);
 }
 
 /// Returns the task whose log explains a problem, and its node. Returns `None` for a task that still runs,

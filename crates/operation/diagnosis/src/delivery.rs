@@ -11,14 +11,11 @@ use wharf_model::{
     Commit, Deployment, DeploymentMessage, DeploymentState, NotifyTarget, RollbackCause, Service, Source,
     SourceStack, TaskState, ids::Timestamp, update_stage::Stage,
 };
-use wharf_problems::{Kind, Severity, advise, create_problem, offer_all_logs, offer_log};
+use wharf_problems::{Kind, Severity, advise, append_sentence, create_problem, offer_all_logs, offer_log};
 use wharf_proto::v1::{Problem, Remedy};
 use wharf_replicated::{access::find_service_owner, state::State};
 
-use crate::{
-    points::{DATA_IS_BACK, mention_returned_data},
-    updates::append_sentence,
-};
+use crate::points::{DATA_IS_BACK, mention_returned_data};
 
 /// Time after which it is reported that a registry does not answer the checks for new images.
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(3600);

@@ -9,15 +9,15 @@ use wharf_model::{
     PointStep, Release, ReleaseOrigin, ReleaseOutcome, RestorePoint, ReturnObstacle, Service, Stack,
     ids::Timestamp,
 };
-use wharf_problems::{Kind, SETTLING_TIME, Severity, TypedProblem, advise, create_problem, offer, offer_log};
+use wharf_problems::{
+    Kind, SETTLING_TIME, Severity, TypedProblem, advise, append_sentence, create_problem, offer, offer_log,
+};
 use wharf_proto::{
     point_text::name_data,
     remedies::RemedyKind,
     v1::{Problem, Remedy},
 };
 use wharf_replicated::state::State;
-
-use crate::updates::append_sentence;
 
 /// Sentence for a failed update whose data has returned by itself.
 pub(crate) const DATA_IS_BACK: &str =

@@ -1,7 +1,9 @@
 //! Advice for the obstacles that keep a task from every node.
 
 use wharf_model::{Service, Slot, ids::Timestamp};
-use wharf_problems::{Work, advise, advise_empty_start, explain_stranded_volume, offer_apply};
+use wharf_problems::{
+    Work, advise, advise_empty_start, append_sentence, explain_stranded_volume, offer_apply,
+};
 use wharf_proto::{
     display::{format_bytes, format_cpus},
     remedies::RemedyKind,
@@ -13,7 +15,6 @@ use wharf_replicated::state::{
 
 use crate::{
     standbys::explain_takeover,
-    updates::append_sentence,
     volume_copies::{advise_spare_copy, find_missing_data},
 };
 

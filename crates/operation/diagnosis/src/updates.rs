@@ -12,8 +12,8 @@ use wharf_model::{
     TaskTemplate, Volume, ids::Timestamp,
 };
 use wharf_problems::{
-    Kind, ROLLBACK_RETENTION, Severity, TypedProblem, advise, create_problem, offer, offer_all_logs,
-    offer_apply, offer_rollback,
+    Kind, ROLLBACK_RETENTION, Severity, TypedProblem, advise, append_sentence, create_problem, offer,
+    offer_all_logs, offer_apply, offer_rollback,
 };
 use wharf_proto::{
     remedies::RemedyKind,
@@ -255,13 +255,6 @@ pub fn find_removed_service(stack: &Stack, now: Timestamp) -> Option<Problem> {
     let problem =
         create_problem(Kind::UpdateRolledBack, &service, Severity::Warning, title, &reason, remedies);
     Some(Problem { stack: stack.name.clone(), service, since: rollback.created.0, ..problem })
-}
-
-pub(crate) fn append_sentence(problem: &mut Problem, sentence: &str) {
-    problem.reason = match problem.reason.trim_end_matches('.') {
-        "" => sentence.to_owned(),
-        reason => format!("{reason}. {sentence}"),
-    };
 }
 
 /// Suggests to revert the last update of a service.

@@ -87,9 +87,9 @@ pub use missing_data::find_missing_data_problem;
 pub use open_databases::find_open_database_problem;
 pub use past::{MAX_PAST_PROBLEMS, PastProblems};
 pub use problem::{
-    Work, advise, advise_constant, advise_on_machine, create_problem, find_logged_task, may_read,
-    may_read_details, offer, offer_all_logs, offer_apply, offer_log, offer_node_removal, offer_rollback,
-    select_problems, split_consequences,
+    Work, advise, advise_constant, advise_on_machine, append_sentence, create_problem, find_logged_task,
+    may_read, may_read_details, offer, offer_all_logs, offer_apply, offer_log, offer_node_removal,
+    offer_rollback, select_problems, split_consequences,
 };
 pub use programs::list_needed_programs;
 pub use registries::{

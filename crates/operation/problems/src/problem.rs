@@ -156,6 +156,14 @@ pub fn offer_node_removal(node: &str) -> Remedy {
     offer(RemedyKind::RemoveNode, "If the machine is gone:", &["node", "rm", node])
 }
 
+/// Adds a sentence to the reason of a problem.
+pub fn append_sentence(problem: &mut Problem, sentence: &str) {
+    problem.reason = match problem.reason.trim_end_matches('.') {
+        "" => sentence.to_owned(),
+        reason => format!("{reason}. {sentence}"),
+    };
+}
+
 /// Returns the id of the task whose log explains a problem.
 #[must_use]
 pub fn find_logged_task(problem: &Problem) -> Option<&str> {

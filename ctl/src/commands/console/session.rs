@@ -34,8 +34,8 @@ pub(super) struct Session {
 /// Decision about a request.
 #[derive(Debug)]
 pub(super) enum Admission {
-    /// The request goes to a controller, with this URI, which lacks the random prefix. Its WebSocket ends with
-    /// the token.
+    /// The request goes to a controller, with this URI, which lacks the random prefix. Its WebSocket ends
+    /// with the token.
     Forward(Uri, CancellationToken),
     /// The request has used up the code.
     LogIn {

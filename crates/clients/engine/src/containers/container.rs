@@ -264,7 +264,8 @@ impl Container {
         self.task.is_out_of_reach() && self.is_running()
     }
 
-    /// Returns the last reported state. Checks use it, because a container that is out of reach may still run.
+    /// Returns the last reported state. Checks use it, because a container that is out of reach may still
+    /// run.
     pub(crate) fn status(&self) -> Status {
         // Only containers of `docker run` and `wharf run` are shown as being removed. The tasks of an
         // ordinary service that is being removed show their own state until they have stopped.

@@ -144,7 +144,7 @@ fn keep_running(context: &Context<'_>, slot: &SlotTasks<'_>, changes: &mut Recon
             restart::reconcile_slot(context, slot, changes);
         }
         Slot::Node(_) if slot.wanted().any(|task| can_stay(task)) => {
-            restart::run_waiting_tasks(context, slot, changes)
+            restart::run_waiting_tasks(context, slot, changes);
         }
         Slot::Node(id) => {
             if let Some(node) = context.state.node(id) {

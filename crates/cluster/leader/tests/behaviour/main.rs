@@ -50,6 +50,7 @@ mod feasibility;
 mod files;
 mod global_placement;
 mod held_updates;
+mod history;
 mod ids;
 mod image_choice;
 mod image_rights;

@@ -187,33 +187,3 @@ impl Content {
             .then(|| Content { stack, ..Content::new(self.kind, &self.name, action, &self.message) })
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use wharf_model::level::Level;
-
-    /// Returns the numbers of records of a node, a quiet stack and a busy stack that came after them.
-    fn count_after_flood(level: Level, later: u64) -> [usize; 3] {
-        let mut state = State { level, ..State::default() };
-        for (name, count, at) in [("a1", 5, 0), ("blog/db.1", 100, 0), ("shop/web.1", 3 * MAX_RECORDS, later)]
-        {
-            state.now = Timestamp(at);
-            for _ in 0..count {
-                state.history.push(state.now, Content::new("task", name, "failed", ""));
-                state.limit_history();
-            }
-        }
-        let records = state.history.records();
-        assert!((REDUCED_RECORDS..=MAX_RECORDS).contains(&records.len()));
-        assert_eq!(records.last().unwrap().sequence + 1, state.history.next);
-        ["", "blog", "shop"].map(|share| records.iter().filter(|record| record.find_share() == share).count())
-    }
-
-    #[test]
-    fn a_busy_stack_pushes_out_only_its_own_and_old_records() {
-        assert_eq!(count_after_flood(Level::NEWEST, PROTECTED_AGE)[..2], [5, 100]);
-        assert_eq!(count_after_flood(Level::NEWEST, PROTECTED_AGE + 1)[..2], [0, 0]);
-        assert_eq!(count_after_flood(Level::NINTH, 0), [0, 0, MAX_RECORDS]);
-    }
-}

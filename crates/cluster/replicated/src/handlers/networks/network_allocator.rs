@@ -292,8 +292,8 @@ impl<'a> NetworkAllocator<'a> {
     }
 
     /// Assigns addresses to the service of a `wharf run` or `docker run`. No stack declares it, so its
-    /// networks have to be attachable. A one-off has the networks of a service, and `wharf run` may join those
-    /// of stacks: it needs the same rights for that as a service.
+    /// networks have to be attachable. A one-off has the networks of a service, and `wharf run` may join
+    /// those of stacks: it needs the same rights for that as a service.
     pub(crate) fn add_run(
         &mut self,
         id: ServiceId,

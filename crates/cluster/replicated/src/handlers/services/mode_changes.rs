@@ -45,8 +45,9 @@ fn passes_data_on(state: &State, service: &Service, wanted: &ServiceSpec) -> boo
     // An earlier change of the mode may not have ended.
     let has_former_writer = || {
         state.tasks_of(service.id).any(|task| {
+            let is_gone = task.is_final() && task.desired == DesiredState::Remove;
             !task.slot.fits(wanted.mode)
-                && !(task.is_final() && task.desired == DesiredState::Remove)
+                && !is_gone
                 && state.template_of(task).is_some_and(|template| template.container.writes_data())
         })
     };
