@@ -198,7 +198,7 @@ fn list_choices(path: &str) -> Vec<&'static str> {
         T::KEYWORDS.iter().map(|(word, _)| *word).collect()
     }
     match path.rsplit_once("x-wharf-").map(|(_, end)| end) {
-        Some("traffic") => vec!["cluster", "local"],
+        Some("traffic") => vec!["cluster", "local", "near"],
         Some("strategy") => list::<Strategy>(),
         Some("csi.role") => list::<CsiRole>(),
         Some("schedule.overlap") => list::<Overlap>(),

@@ -142,7 +142,7 @@ fn a_change_returns_as_a_whole_except_for_servers_that_may_have_converted_data()
     apply(&mut world, create_stack(2, "failing:3", "other:2"));
     assert_eq!(list_images(&world), "auth:2 cache:1 db:2 other:2 web:1");
     let message = &world.service("shop/cache").rollout.as_ref().unwrap().message;
-    assert!(message.contains("together with shop/web, which has failed: the canary has ended"), "{message}");
+    assert!(message.contains("shop/web failed in the same release: the canary has ended"), "{message}");
 }
 
 /// Returns a stack in which the update of `api` waits for a user, while the other services finish theirs.

@@ -296,10 +296,7 @@ fn tasks_wait_for_addresses_of_a_full_network() {
     world.run_until_idle();
     assert_eq!(world.running("shop/web").len(), 7);
 
-    // A replicated service cannot become global, so it has to be removed first. The network has subnets for
-    // only 15 of the 16 nodes.
-    apply(&mut world, create_network("10.9.0.0/25"), vec![("web", with_network(global("web:2"), NETWORK))])
-        .unwrap_err();
+    // The network has subnets for only 15 of the 16 nodes.
     world.request(Command::RemoveStack { stack: "shop".to_owned() }).unwrap();
     world.run_until_idle();
     apply(&mut world, create_network("10.9.0.0/25"), vec![("web", with_network(global("web:2"), NETWORK))])

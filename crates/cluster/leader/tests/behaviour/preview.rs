@@ -150,8 +150,8 @@ fn a_preview_does_not_change_the_state_and_rejects_invalid_stacks() {
     world.run_until_idle();
     let before = world.state.clone();
     assert!(preview(&world.state, &create_stack(&[("web", &replicated("web:2", 9))])).is_ok());
-    // A replicated service cannot become global.
-    let rejection = preview(&world.state, &create_stack(&[("web", &global("web:1"))]));
+    // A replicated service cannot become a job.
+    let rejection = preview(&world.state, &create_stack(&[("web", &job("web:1", 1, 1))]));
     assert!(matches!(rejection.unwrap_err().plain(), Rejection::Precondition(_)));
     assert_eq!(world.state, before);
 }
