@@ -20,7 +20,10 @@ use std::{
     io::{Write, stdout},
     path::PathBuf,
 };
-use wharf_proto::v1::{Object, VolumeSpec, object};
+use wharf_proto::{
+    display::task_state,
+    v1::{Object, VolumeSpec, object},
+};
 
 /// Remembers how this process has chosen its project. Without these options, `wharf apply` could change
 /// another stack.
@@ -42,8 +45,27 @@ pub fn to_json(object: &Object) -> Result<serde_json::Value> {
     serialize_item(&to_message(object))
 }
 
-/// Returns the message of an object for JSON and YAML. Passwords in the options of volumes are masked.
-fn to_message(object: &Object) -> Option<Cow<'_, object::Object>> {
+/// Object as it is printed in JSON and YAML.
+#[derive(Serialize)]
+struct Document<'a> {
+    #[serde(flatten)]
+    message: Cow<'a, object::Object>,
+    /// Last reported state of a task whose state is unknown.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reported_state: Option<&'a str>,
+}
+
+/// Returns the message of an object for JSON and YAML. Passwords in the options of volumes are masked, and a
+/// task that is out of reach has the same state as in tables.
+fn to_message(object: &Object) -> Option<Document<'_>> {
+    if let Some(object::Object::Task(task)) = &object.object
+        && task.is_out_of_reach()
+    {
+        let mut shown = task.clone();
+        shown.state = task_state(task);
+        let message = Cow::Owned(object::Object::Task(shown));
+        return Some(Document { message, reported_state: Some(&task.state) });
+    }
     let mut message = Cow::Borrowed(object.object.as_ref()?);
     // `to_mut` clones the message, so it is only called for the kinds that can have passwords.
     if matches!(*message, object::Object::Stack(_) | object::Object::Volume(_)) {
@@ -57,7 +79,7 @@ fn to_message(object: &Object) -> Option<Cow<'_, object::Object>> {
             _ => {}
         }
     }
-    Some(message)
+    Some(Document { message, reported_state: None })
 }
 
 /// Returns the name of an object. Events have their sequence number instead.

@@ -7,7 +7,7 @@ mod networks;
 
 use crate::{
     cli::Describe,
-    client::{Client, into_events, into_services, into_stacks, list_request},
+    client::{Client, into_events, into_services, into_stacks, into_tasks, list_request},
     failure::{Failure, Result},
     names::{self, ResolvedName},
     output::{
@@ -64,9 +64,11 @@ pub(crate) async fn describe(client: &Client, args: &Describe) -> Result<()> {
             describe_service(client, service, &networks, &list_routes(client, &service.owner).await).await?
         }
         // A task that was replaced has the same name as its successor. The newest one comes first in the
-        // response, but is printed last.
+        // response.
         Kind::Task => {
-            Vec::from_iter(found.iter().rev().filter_map(Object::message).map(format_details)).join("\n")
+            let tasks = into_tasks(found);
+            let task = tasks.iter().find(|task| task.is_up()).or(tasks.first()).ok_or_else(missing)?;
+            format_details(task)
         }
         Kind::Node => {
             let node = found.first().ok_or_else(missing)?;

@@ -63,7 +63,7 @@ fn a_migration_runs_before_each_change_and_not_in_its_rollback() {
     publish("broken");
     let read_status = || cluster.read_status("shop");
     let status = wait_until("the problem has the log", 120, read_status, |text| text.contains("> broken"));
-    assert!(status.contains("causes: ") && status.ends_with("1 problem needs attention\n"), "{status}");
+    assert!(status.contains("leads to: ") && status.ends_with("1 problem needs attention\n"), "{status}");
     let advice = status.lines().find(|line| line.contains("Read the log of"));
     let (_, command) = advice.and_then(|line| line.split_once(": wharf ")).expect(&status);
     assert!(cluster.run_line(command).contains("broken"), "{status}");

@@ -32,6 +32,8 @@ fn check_connections(cluster: &Cluster, image: &str) {
     assert_eq!(hidden, unknown);
     cluster.expect_refusal("--context ann doctor blog/wiki wiki:5432", "blog");
     cluster.expect_refusal("--context vic doctor shop/web db:5432", "operate");
+    cluster
+        .expect_refusal(&format!("--context vic run --rm --network shop_back {image} true"), "deploy:shop");
 
     expect(
         cluster,

@@ -88,7 +88,7 @@ fn wait_for_measurements(cluster: &Cluster) {
             |sum| sum.as_ref().is_ok_and(|sum| *sum > 0.0),
         );
     }
-    cluster.wait_for_output("stats --since 7d", &["MAX CPU", "shop/web", "shop/worker"]);
+    cluster.wait_for_output("stats --since 7d", &["MAX AVG CPU", "shop/web", "shop/worker"]);
     for object in ["nodes a1", "services shop/web", "tasks shop/web.1"] {
         let read =
             || cluster.run_line(&format!("get {object} --no-headers -o custom-columns=USED:.used.memory"));

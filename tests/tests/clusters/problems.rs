@@ -471,7 +471,7 @@ fn lose_node(cluster: &Cluster, observer: &Observer) {
     assert!(first.message.contains("4 tasks") && first.message.contains("wharf node rm a3"), "{first:?}");
     let read_status = || cluster.read_status("shop");
     let printed = wait_until("the node has consequences", 60, read_status, |text| {
-        text.matches("causes: ").count() == 2
+        text.matches("leads to: ").count() == 2
     });
     assert!(
         printed.starts_with("critical: Node a3 is down") && printed.ends_with("1 problem needs attention\n"),

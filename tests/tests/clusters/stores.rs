@@ -452,6 +452,7 @@ fn services_wait_for_dependencies_and_run_hooks() {
     }
     let description = cluster.run_ok(&["describe", "service", "order/web"]);
     assert!(description.contains("waiting for db to be healthy"), "{description}");
+    cluster.expect_refusal("exec order/web -- true", "waiting for db to be healthy");
     fs::write(Path::new(&flags).join("healthy"), "").expect("write a file");
     cluster.wait_for_running("order/web", 1, 90);
     assert!(

@@ -10,7 +10,9 @@ use tonic::{Code, Status};
 use crate::access::{Call, audit::describe_command};
 use wharf_model::{RUN_STACK, ServiceName, ServiceSpec, VolumeSpec, ids::RequestId};
 use wharf_replicated::{
-    access::{STACK_LABEL, SocketUpdate, find_labelled_stack, find_service_owner, label_with_stack},
+    access::{
+        Action, STACK_LABEL, SocketUpdate, Subject, find_labelled_stack, find_service_owner, label_with_stack,
+    },
     command::Command,
 };
 
@@ -35,7 +37,15 @@ pub(super) async fn assign_owner(
     if find_labelled_stack(&spec.labels).is_none() {
         // `label_with_stack` would take a name such as `shop_data` to mean the stack `shop`. Generated
         // container names contain `_` too, so no name is passed.
-        label_with_stack(call.rights(), "", &mut spec.template.container.labels);
+        let container = &mut spec.template.container;
+        label_with_stack(call.rights(), "", &mut container.labels);
+        // This user may deploy no stack. The refusal then names the role that the network needs.
+        if find_labelled_stack(&container.labels).is_none() {
+            let owners =
+                container.networks.keys().filter_map(|name| Subject::Network(name).find_owner(&state));
+            let readable = owners.filter(|owner| call.rights().allows(Action::Read, owner));
+            container.labels.extend(readable.take(1).map(|owner| (STACK_LABEL.to_owned(), owner.to_owned())));
+        }
     }
     let command = Command::Run { name: name.to_owned(), spec: spec.clone().into(), node: None };
     call.check(&state, &command)

@@ -140,7 +140,7 @@ fn describe_loss(node: &Node, state: NodeState) -> Problem {
     let reason = match node.tasks {
         0 => message.to_owned(),
         1 => format!("1 task is affected: {message}"),
-        tasks => format!("{tasks} tasks are affected: {message}"),
+        tasks => format!("{tasks} tasks are affected in the whole cluster: {message}"),
     };
     // An agent that reports its lost address runs, and its machine is not gone.
     let remedies = if node.description.as_ref().is_some_and(|description| description.address_lost) {

@@ -1,6 +1,10 @@
 //! Adds what nodes, services and tasks use to their lists, and sums up the capacity of nodes.
 
-use crate::{client::Client, failure::Result, output::print_sentence};
+use crate::{
+    client::Client,
+    failure::Result,
+    output::{print_sentence, serialize_item, to_json},
+};
 use std::{
     collections::BTreeMap,
     time::{Duration, SystemTime, UNIX_EPOCH},
@@ -11,8 +15,8 @@ use wharf_proto::{
     display::{format_bytes, format_cpus},
     missing_nodes::describe_missing_nodes,
     v1::{
-        Kind, Node, Object, Reservation, UsageHistory, UsageRequest, history_api_client::HistoryApiClient,
-        object,
+        Kind, MissingNode, Node, Object, Reservation, UsageHistory, UsageRequest,
+        history_api_client::HistoryApiClient, object,
     },
 };
 
@@ -20,12 +24,13 @@ use wharf_proto::{
 const PERIOD: Duration = Duration::from_secs(10 * 60);
 
 /// Sets the field `used` of nodes, services or tasks, and warns about the measurements that are missing.
-pub(super) async fn add_usage(client: &Client, kind: Kind, objects: &mut [Object]) {
+/// Returns the nodes that have not answered.
+pub(super) async fn add_usage(client: &Client, kind: Kind, objects: &mut [Object]) -> Vec<MissingNode> {
     let history = match read_usage(client, kind).await {
         Ok(history) => history,
         Err(failure) => {
             eprintln!("warning: the used amounts are unknown: {}", failure.message);
-            return;
+            return Vec::new();
         }
     };
     if let Some(gap) = describe_missing_nodes(&history.missing_nodes, "used amounts") {
@@ -43,12 +48,33 @@ pub(super) async fn add_usage(client: &Client, kind: Kind, objects: &mut [Object
             Some(object::Object::Node(node)) => node.used = used.get(node.name.as_str()).copied(),
             Some(object::Object::Service(service)) => service.used = used.get(service.name.as_str()).copied(),
             // The earlier tasks of a slot have the same name.
-            Some(object::Object::Task(task)) if task.state() == Some(TaskState::Running) => {
+            Some(object::Object::Task(task)) if task.is_up() && task.state() == Some(TaskState::Running) => {
                 task.used = used.get(task.name.as_str()).copied();
             }
             _ => {}
         }
     }
+    history.missing_nodes
+}
+
+/// Converts an object to JSON. Its field `missing_nodes` lists those of the `missing` nodes whose
+/// measurements its used amounts may lack.
+///
+/// # Errors
+/// If it cannot be serialised.
+pub(super) fn to_json_with_gaps(object: &Object, missing: &[MissingNode]) -> Result<serde_json::Value> {
+    let gaps = Vec::from_iter(missing.iter().filter(|gap| match &object.object {
+        Some(object::Object::Node(node)) => node.name == gap.name,
+        Some(object::Object::Task(task)) => task.node == gap.name,
+        _ => true,
+    }));
+    let mut json = to_json(object)?;
+    if !gaps.is_empty()
+        && let Some(fields) = json.as_object_mut()
+    {
+        fields.insert("missing_nodes".to_owned(), serialize_item(&gaps)?);
+    }
+    Ok(json)
 }
 
 async fn read_usage(client: &Client, kind: Kind) -> Result<UsageHistory> {

@@ -86,6 +86,7 @@ async fn list_or_watch(client: &Client, args: Get) -> Result<()> {
         objects.retain(is_job);
     }
     filters.retain(&mut objects, &filters.read_related(client).await?);
+    let mut missing_nodes = Vec::new();
     // These values come from the nodes, so they are only requested if they are needed.
     if !args.stale && !objects.is_empty() {
         match kind {
@@ -95,14 +96,18 @@ async fn list_or_watch(client: &Client, args: Get) -> Result<()> {
             Kind::Node | Kind::Service | Kind::Task
                 if (format == Format::Wide && !lists_jobs) || args.list.needs_field("used") =>
             {
-                amounts::add_usage(client, kind, &mut objects).await;
+                missing_nodes = amounts::add_usage(client, kind, &mut objects).await;
             }
             _ => {}
         }
     }
     let objects = output::sort_items(objects, args.list.sort_by.as_ref(), output::to_json)?;
+    let to_json = |object: &Object| amounts::to_json_with_gaps(object, &missing_nodes);
     if !args.list.output.columns.is_empty() {
-        return output::print_columns(&objects, &args.list.output.columns, output::to_json);
+        return output::print_columns(&objects, &args.list.output.columns, to_json);
+    }
+    if !missing_nodes.is_empty() && matches!(format, Format::Json | Format::Yaml) {
+        return output::print_value(&objects.iter().map(to_json).collect::<Result<Vec<_>>>()?, format);
     }
     if lists_jobs {
         let problems = if shows_states { states::read_problems(client).await } else { None };

@@ -100,7 +100,7 @@ fn print_text(list: &Problems, is_wide: bool) -> Result<()> {
             let text = if is_wide {
                 format_problem(consequence, "    ", "")
             } else {
-                Style::detect().wrap("    causes: ", 6, &[(Ink::Plain, &consequence.title)])
+                Style::detect().wrap("    leads to: ", 6, &[(Ink::Plain, &consequence.title)])
             };
             print_line(&text)?;
         }

@@ -69,7 +69,7 @@ pub(crate) async fn diagnose(client: &Client, question: &Question) -> Result<()>
     let target = names::resolve_service_or_task(client, &question.source).await?;
     let (name, attempt) = probe(client, target, &question.host, question.port).await?;
     let named = GetRequest { names: vec![name.clone()], ..list_request(Kind::Task) };
-    let found = into_tasks(client.get(&named).await?).into_iter().max_by_key(Task::is_starting_or_running);
+    let found = into_tasks(client.get(&named).await?).into_iter().max_by_key(Task::is_up);
     let task = found.ok_or_else(|| Failure::missing("task", &name))?;
     let services = into_services(client.get(&list_request(Kind::Service)).await?);
     let networks = into_networks(client.get(&list_request(Kind::Network)).await?);
@@ -101,7 +101,8 @@ pub(crate) async fn diagnose(client: &Client, question: &Question) -> Result<()>
 async fn examine<'a>(client: &Client, service: &'a Service, port: u16) -> Result<Destination<'a>> {
     let request = GetRequest { service: service.name.clone(), ..list_request(Kind::Task) };
     let mut tasks = into_tasks(client.get(&request).await?);
-    tasks.retain(Task::is_starting_or_running);
+    let lost = tasks.iter().find(|task| task.is_out_of_reach()).cloned();
+    tasks.retain(Task::is_up);
     let reads = tasks.iter().take(MAX_EXAMINED_TASKS).map(|task| async move {
         let listeners = match probe(client, task.id.clone(), /* host */ "", port).await {
             Ok((_, probed)) => {
@@ -112,7 +113,7 @@ async fn examine<'a>(client: &Client, service: &'a Service, port: u16) -> Result
         (task.name.clone(), listeners)
     });
     let listeners = futures::future::join_all(reads).await;
-    Ok(Destination { service, tasks, listeners })
+    Ok(Destination { service, tasks, lost, listeners })
 }
 
 /// Returns the name of the task that `target` stands for, and what its node has found.

@@ -166,6 +166,8 @@ shop/web.1  a1    failed  4         running       10.64.4.7  32768->80  web:1   
 #[test]
 fn the_state_of_a_running_task_is_unknown_if_its_node_is_down() {
     let task = Task { state: "running".to_owned(), node_state: "down".to_owned(), ..a_task() };
+    let json = to_json(&Object { object: Some(object::Object::Task(task.clone())) }).unwrap();
+    assert_eq!([&json["state"], &json["reported_state"]], ["unknown", "running"]);
     assert!(render(object::Object::Task(task), false).contains("unknown"));
 }
 

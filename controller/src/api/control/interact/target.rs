@@ -4,7 +4,7 @@
 //! (`has_container`) if it has a node and is in the state `Starting` or `Running`. Only such a task can be
 //! the target.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use tonic::Status;
 
@@ -19,8 +19,11 @@ use wharf_model::{
 };
 use wharf_proto::missing_error;
 use wharf_proto::v1::interaction::What;
-use wharf_replicated::state::State;
+use wharf_replicated::state::{State, Wait};
 use wharf_units::CommandLine;
+
+/// Longest wait for the dependencies of a target. The client must get the reason before its own time limit.
+const DEPENDENCY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Task or node with which a client interacts.
 #[derive(Clone, Debug)]
@@ -69,12 +72,30 @@ pub(super) fn check_start(state: &State, target: &InteractionTarget) -> Result<(
 }
 
 /// Waits while the target is about to start. Does not wait for a task for which the scheduler finds no node,
-/// or whose data is missing.
+/// or whose data is missing, and only briefly for its dependencies.
 pub(super) async fn wait_for_start(core: &Core, target_name: &str) {
-    task_start::wait_while(core, |state| {
-        is_about_to_start(state, target_name) && explain_wait(state, target_name).is_none()
-    })
-    .await;
+    let is_waiting =
+        |state: &State| is_about_to_start(state, target_name) && explain_wait(state, target_name).is_none();
+    if tokio::time::timeout(DEPENDENCY_TIMEOUT, task_start::wait_while(core, is_waiting)).await.is_err() {
+        task_start::wait_while(core, |state| {
+            is_waiting(state) && explain_dependency(state, target_name).is_none()
+        })
+        .await;
+    }
+}
+
+/// Returns the text for the service of `depends_on` that the target waits for, if there is one.
+fn explain_dependency(state: &State, target_name: &str) -> Option<String> {
+    let task = match ServiceOrTask::find(state, target_name).ok()? {
+        ServiceOrTask::Service(id) => {
+            state.tasks_of(id).filter(|task| task.is_wanted()).max_by_key(|task| task.node.is_some())?
+        }
+        ServiceOrTask::Task(id) => state.task(id)?,
+    };
+    // The clients of a single container keep waiting.
+    let service = state.service(task.service).filter(|service| !service.is_run())?;
+    let wait = state.find_wait(task)?;
+    matches!(wait, Wait::Dependency(..) | Wait::MissingService(_)).then(|| wait.describe(state, service))
 }
 
 /// Returns whether the named task is about to start. For a service, returns whether one of its tasks is about
@@ -131,7 +152,9 @@ fn explain_wait(state: &State, target_name: &str) -> Option<String> {
 /// Returns the end of an error about a target that does not run: why it waits, or else the `command` that
 /// shows the cause.
 fn advise(state: &State, target_name: &str, command: &CommandLine) -> String {
-    explain_wait(state, target_name).unwrap_or_else(|| format!("to see why, run: {command}"))
+    explain_wait(state, target_name)
+        .or_else(|| explain_dependency(state, target_name))
+        .unwrap_or_else(|| format!("to see why, run: {command}"))
 }
 
 /// Returns the task to use if the client has named the task `id`.

@@ -7,7 +7,7 @@ use std::{
     collections::BTreeSet,
     net::{IpAddr, SocketAddr},
 };
-use wharf_model::TaskState;
+use wharf_model::{NodeState, TaskState};
 use wharf_proto::v1::{Network, ProbedConnection, Service, Task, probed_connection::Outcome};
 
 /// Everything that is known about a connection.
@@ -31,7 +31,9 @@ pub(super) struct Destination<'a> {
     pub(super) service: &'a Service,
     /// Tasks that start or run.
     pub(super) tasks: Vec<Task>,
-    /// Listeners of some of these, by the names of the tasks.
+    /// A task whose node no longer reports.
+    pub(super) lost: Option<Task>,
+    /// Listeners of some of the running tasks, by the names of the tasks.
     pub(super) listeners: Vec<(String, Listeners)>,
 }
 
@@ -186,6 +188,15 @@ impl Facts<'_> {
         }
         let advice = advise_wharf(["describe", "service", name]);
         if destination.tasks.is_empty() {
+            if let Some(lost) = &destination.lost {
+                let is_down = lost.node_state() == Some(NodeState::Down);
+                return Some(format!(
+                    "{name} has no running task, because node {} {}; see: {}",
+                    lost.node,
+                    if is_down { "is down" } else { "does not answer" },
+                    advise_wharf(["status"])
+                ));
+            }
             return Some(format!("{name} has no running task; to see why: {advice}"));
         }
         self.explain_listeners(destination).or_else(|| {

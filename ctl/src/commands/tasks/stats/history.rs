@@ -102,7 +102,16 @@ pub(super) async fn print_history(client: &Client, args: &Stats) -> Result<()> {
         Format::Table if history.series.len() > 1 => render_summary(kind, &history),
         Format::Table | Format::Wide => render_steps(kind, &history),
     };
-    super::print_text(&text)
+    super::print_text(&text)?;
+    if args.output != Format::Name
+        && has_replica_column(kind, &history)
+        && history.series.iter().any(|series| series.replica.is_empty())
+    {
+        eprintln!(
+            "note: replica - has the proxy's own answers, such as redirects, and requests stored only as sums"
+        );
+    }
+    Ok(())
 }
 
 async fn read_usage(client: &Client, request: &UsageRequest) -> Result<UsageHistory> {
@@ -164,13 +173,13 @@ fn render_steps(kind: Kind, history: &UsageHistory) -> String {
     fit_table(headers, rows).render()
 }
 
-/// Returns a row for each series: its means and highest values, or for a route its sums.
+/// Returns a row for each series: its means and the highest means of a step, or for a route its sums.
 fn render_summary(kind: Kind, history: &UsageHistory) -> String {
     let columns = list_columns(kind);
     let extra_headers: &[&str] = match kind {
         Kind::Route => &[],
-        Kind::Node => &["MAX CPU", "MAX MEMORY"],
-        _ => &["MAX CPU", "MAX MEMORY", "RESTARTS"],
+        Kind::Node => &["MAX AVG CPU", "MAX AVG MEMORY"],
+        _ => &["MAX AVG CPU", "MAX AVG MEMORY", "RESTARTS"],
     };
     let has_replicas = has_replica_column(kind, history);
     let headers = ["NAME"].into_iter().chain(has_replicas.then_some("REPLICA"));
