@@ -450,6 +450,8 @@ mod tests {
         let plain = find_fault(b"wharf-cut");
         assert_ne!(find_fault(b"cut"), plain);
         assert_eq!(find_fault(marked.as_bytes()), plain);
+        let given = Cli::try_parse_from(["wharf-agent", "--token", marked]).unwrap();
+        assert_eq!(format!("{:#}", given.join_token().err().unwrap()), plain);
         assert_eq!(find_fault(&Vec::from_iter(marked.encode_utf16().flat_map(u16::to_le_bytes))), plain);
     }
 

@@ -87,6 +87,8 @@ fn a_token_needs_no_file(cluster: &Cluster) {
     let token = admin(cluster, "auth token add ci --role deploy:shop");
     let job = Machine::new(cluster, "ci").with("WHARF_TOKEN", &token);
     job.expect("auth whoami", "deploy:shop");
+    let marked = format!("\u{feff}{token}");
+    Machine::new(cluster, "ci").with("WHARF_TOKEN", &marked).expect("auth whoami", "deploy:shop");
     // The token names the registry, which accepts its certificate.
     job.expect("image ls", "");
     job.expect("context docker", "created the Docker context wharf");

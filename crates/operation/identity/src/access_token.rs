@@ -20,7 +20,7 @@ use subtle::ConstantTimeEq;
 
 use crate::cluster_url::ClusterUrl;
 use crate::keys::{KeyError, generate_random_bytes};
-use crate::token::{CaHash, TokenSecret};
+use crate::token::{CaHash, TokenSecret, trim_token};
 
 const TOKEN_PREFIX: &str = "wharf-token-";
 const CODE_PREFIX: &str = "wharf-code-";
@@ -122,7 +122,7 @@ impl FromStr for AccessToken {
     type Err = AccessTextError;
 
     fn from_str(text: &str) -> Result<Self, AccessTextError> {
-        let rest = text.trim().strip_prefix(TOKEN_PREFIX).ok_or(AccessTextError::NotAToken)?;
+        let rest = trim_token(text).strip_prefix(TOKEN_PREFIX).ok_or(AccessTextError::NotAToken)?;
         Self::decode(rest).ok_or(AccessTextError::Damaged)
     }
 }
@@ -131,7 +131,7 @@ impl FromStr for OneTimeCode {
     type Err = AccessTextError;
 
     fn from_str(text: &str) -> Result<Self, AccessTextError> {
-        let rest = text.trim().strip_prefix(CODE_PREFIX).ok_or(AccessTextError::NotACode)?;
+        let rest = trim_token(text).strip_prefix(CODE_PREFIX).ok_or(AccessTextError::NotACode)?;
         AccessToken::decode(rest).map(Self).ok_or(AccessTextError::Damaged)
     }
 }

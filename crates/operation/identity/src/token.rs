@@ -108,11 +108,16 @@ impl fmt::Display for JoinToken {
     }
 }
 
+/// Removes what a file adds to a token: a byte order mark and white space.
+pub(crate) fn trim_token(text: &str) -> &str {
+    text.trim_start_matches('\u{feff}').trim()
+}
+
 impl FromStr for JoinToken {
     type Err = TokenError;
 
     fn from_str(text: &str) -> Result<Self, TokenError> {
-        let text = text.trim();
+        let text = trim_token(text);
         // A token has five parts. A sixth part means that other text follows.
         let mut parts = text.splitn(6, '-');
         if parts.next() != Some(PREFIX) {
