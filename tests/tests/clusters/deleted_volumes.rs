@@ -68,6 +68,8 @@ fn check_return_of_stack(cluster: &Cluster, image: &str) {
     cluster.run_line("volume snapshot shop_data --name early");
     cluster.wait_for_output("describe volume shop_dir.files", &["a1"]);
     let names = cluster.run_line("volume ls -o name");
+    let (_, refusal) = cluster.run_err(&["volume", "rm", "shop_data", "--yes"]);
+    assert!(refusal.contains("is in use by") && !refusal.contains("undelete"), "{refusal}");
     cluster.expect_refusal("down shop --volumes", "is kept for 2 days");
     cluster.expect_refusal("down shop --volumes --erase", "the deletion of shop_data cannot be taken back");
     cluster.run_line("down shop --volumes --yes");

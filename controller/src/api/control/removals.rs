@@ -20,7 +20,11 @@ use wharf_problems::read_backup_warnings;
 use wharf_proto::v1::{
     self, PlanRemovalRequest, RemovalPlan, RemoveNodeRequest, WriteResponse, plan_removal_request::Target,
 };
-use wharf_replicated::{command::Command, handlers::check_command, state::State};
+use wharf_replicated::{
+    command::Command,
+    handlers::{check_command, derive_events},
+    state::{Rejection, State},
+};
 use wharf_units::CommandLine;
 
 /// Largest number of losses that a refusal names. It travels in a header, whose size is limited.
@@ -49,6 +53,7 @@ pub(super) async fn plan_removal(call: &Call, request: PlanRemovalRequest) -> Re
         }
         Some(Target::Volumes(target)) => {
             keeps_data = !target.erase;
+            let has_stacks = !target.stacks.is_empty();
             for stack in BTreeSet::from_iter(target.stacks) {
                 authorize(Command::RemoveStack { stack: stack.clone() })?;
                 of_replicas.extend(list_replica_losses(&state, &stack));
@@ -58,6 +63,10 @@ pub(super) async fn plan_removal(call: &Call, request: PlanRemovalRequest) -> Re
                 authorize(Command::RemoveVolume { name: name.clone(), force: false })?;
             }
             let node = if target.node.is_empty() { None } else { Some(find_node_in(&state, &target.node)?) };
+            // The volumes of stacks are in use until those are removed.
+            if !has_stacks {
+                names.iter().try_for_each(|name| check_volume_removal(&state, name, node))?;
+            }
             Removal::Volumes(names, node)
         }
         None => return Err(Status::invalid_argument("target: name a node, a stack or volumes")),
@@ -70,6 +79,19 @@ pub(super) async fn plan_removal(call: &Call, request: PlanRemovalRequest) -> Re
     }
     losses.extend(of_replicas.into_iter().map(|loss| convert_loss(&state, loss)));
     Ok(RemovalPlan { losses })
+}
+
+/// Refuses the plan of a removal that even `--force` would not allow, because it loses nothing.
+fn check_volume_removal(state: &State, name: &str, node: Option<NodeId>) -> Result<(), Status> {
+    let name = name.to_owned();
+    let command = match node {
+        Some(node) => Command::RemoveVolumeCopy { name, node },
+        None => Command::RemoveVolume { name, force: true },
+    };
+    match derive_events(state, &command) {
+        Err(Rejection::Precondition(reason)) => Err(Status::failed_precondition(reason)),
+        _ => Ok(()),
+    }
 }
 
 pub(super) async fn remove_node(call: &Call, request: RemoveNodeRequest) -> Result<WriteResponse, Status> {
