@@ -107,6 +107,15 @@ fn plans_list_changes_in_the_terms_of_the_file() {
     let tasks = cluster.wait_for_running("first/web", 2, 30);
     assert!(tasks.iter().all(|task| task.template_version == 2), "{tasks:#?}");
 
+    // The replica that makes way for a global service is none of its desired tasks.
+    let mode = |mode: &str| {
+        let deploy = format!("deploy: {{mode: {mode}, update_config: {{monitor: 1s}}}}");
+        format!("name: mode\nservices:\n  web: {{image: '{image}', {SERVER}, {deploy}}}\n")
+    };
+    cluster.apply(&mode("replicated"));
+    let output = cluster.apply(&mode("global"));
+    assert!(output.contains("replaces 1 task") && !output.contains(" of 3 "), "{output}");
+
     // The plan lists changed ports, secrets and durations as in the Compose file.
     let app = |port: u16, secret: &str, grace: &str| {
         format!(

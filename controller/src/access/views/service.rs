@@ -276,6 +276,8 @@ pub(crate) fn count_tasks(state: &State, service: &model::Service) -> TaskCounts
             // A node that is cordoned or has a full disk gets no new task, but keeps its task.
             let kept = state.tasks_of(service.id).filter(|task| task.is_wanted() && !is_on_lost_node(task));
             let slots = find_eligible_slots(state, service).chain(kept.map(|task| task.slot));
+            // The replicas of a former mode only serve until the rollout ends.
+            let slots = slots.filter(|slot| slot.fits(Mode::Global));
             to_u32(slots.collect::<BTreeSet<_>>().len())
         }
         Mode::GlobalJob => {

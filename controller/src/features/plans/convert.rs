@@ -69,7 +69,8 @@ fn convert_change(state: &State, spec: &StackSpec, change: &Change, placed: u32)
         // A global service gets one task on each node that can run it.
         Action::Create => count_desired_tasks(spec, service).unwrap_or(placed),
         // Tasks without a placement are unchanged, or no node can run them.
-        Action::Update | Action::Start => placed,
+        Action::Update => count_tasks_of_former_mode(state, spec, service).unwrap_or(placed),
+        Action::Start => placed,
         Action::Configure | Action::Unchanged => 0,
     };
     PlannedChange {
@@ -80,6 +81,14 @@ fn convert_change(state: &State, spec: &StackSpec, change: &Change, placed: u32)
         tasks,
         adds_tasks,
     }
+}
+
+/// Returns the number of tasks that a change between replicated and global replaces, if there are any.
+fn count_tasks_of_former_mode(state: &State, spec: &StackSpec, name: &ServiceName) -> Option<u32> {
+    let mode = spec.services.get(&*name.service)?.mode;
+    let service = state.service_named(name).filter(|old| old.spec.mode.is_global() != mode.is_global())?;
+    let former = state.tasks_of(service.id).filter(|task| task.is_wanted() && !task.slot.fits(mode));
+    u32::try_from(former.count()).ok().filter(|count| *count > 0)
 }
 
 /// Returns the change of a service that keeps its spec, but restarts for the standby of a volume.
