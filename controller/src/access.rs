@@ -15,7 +15,7 @@
 pub(crate) mod audit;
 mod call;
 pub(crate) mod command_owners;
-pub(crate) mod database_starts;
+mod database_starts;
 pub(crate) mod delegation;
 pub mod gate;
 pub(crate) mod holders;

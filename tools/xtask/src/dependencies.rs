@@ -67,7 +67,7 @@ const PURE_CRATES: &[(&str, &str)] = &[
     ("standby", "anyhow serde wharf-model"),
     ("routes", "anyhow ipnet regex-syntax serde wharf-units"),
     ("model", "serde croner imbl jiff thiserror wharf-routes wharf-units"),
-    ("replicated", "serde serde_json imbl jiff thiserror wharf-model wharf-routes wharf-units"),
+    ("replicated", "serde serde_json imbl jiff shlex thiserror wharf-model wharf-routes wharf-units"),
     ("leader", "thiserror wharf-model wharf-replicated wharf-routes wharf-units"),
     (
         "compose",

@@ -34,7 +34,6 @@ use crate::{
         Call, ResponseStream,
         audit::describe_interaction,
         command_owners::format_command_owner,
-        database_starts::Turn,
         gate::{Caller, RightsCheck},
     },
     core::Core,
@@ -99,12 +98,10 @@ pub(super) async fn start_interaction(
     }
     let started = target.task.filter(|_| interaction.what.as_ref().is_some_and(interact::starts_container));
     let mut decision = decision::check_interaction(&state, call.rights(), &target, &interaction);
-    let mut turn = None;
     if let Some(task) = started
         && decision.is_ok()
     {
-        turn = Turn::take_for_container(&call.core, task).await;
-        decision = check_container_start(&core.published.state(), call.rights(), task);
+        decision = check_container_start(&state, call.rights(), task);
     }
     match describe_interaction(&state, target.task, &interaction) {
         Some(entry) => call.record_decision(entry, decision).await?,
@@ -134,9 +131,6 @@ pub(super) async fn start_interaction(
         Some(sessions.reserve_stream(target.node, &call.to_holder())?)
     };
     let agent_stream = relay::open_stream(&sessions, &target, stream_request).await?;
-    if let Some(turn) = turn {
-        turn.keep_until_reported();
-    }
     // Relay the frames, restricted to what the client may do and see.
     let (client, frames) = mpsc::channel(QUEUE_CAPACITY);
     let is_read_only = lacks_permission(&state, call.rights(), &target, Action::Restart);

@@ -22,7 +22,6 @@ use super::{
 use crate::{
     access::{
         Call, ResponseStream,
-        database_starts::Turn,
         gate::{Actor, Caller},
         write_request::{Lookup, conflict, look_up},
     },
@@ -204,11 +203,7 @@ impl NodeApi for NodeService {
         let (scope, call, request) = self.identify_scope(request)?;
         scope.check_task(&self.core.published.state(), &request.task)?;
         let task = request.task.parse().map_err(|_| Status::invalid_argument("task: is no id of a task"))?;
-        let turn = Turn::take_for_container(&self.core, task).await;
         check_container_start(&self.core.published.state(), call.rights(), task)?;
-        if let Some(turn) = turn {
-            turn.keep_until_reported();
-        }
         Ok(Response::new(CheckStartResponse {}))
     }
 }

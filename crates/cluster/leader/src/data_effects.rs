@@ -31,7 +31,7 @@ mod writers;
 
 pub use containers::{
     accepts_loss, check_started_databases, find_second_server, is_serving, list_container_effects,
-    may_start_database, serves_mounted_database,
+    may_start_database,
 };
 pub(crate) use earlier_images::find_started_spec;
 pub use elsewhere::{add_node_effects, may_leave_own_path};

@@ -11,6 +11,9 @@ use wharf_model::{
 /// that.
 pub const ACCEPT_LOSS_LABEL: &str = "wharf.accept-loss";
 
+/// Largest number of words that are examined in place of `"$@"` in a script.
+const MAX_PARAMETERS: usize = 8;
+
 /// Commands that start the servers in the usual images of these databases.
 const SERVER_COMMANDS: [&str; 12] = [
     "cassandra",
@@ -30,14 +33,72 @@ const SERVER_COMMANDS: [&str; 12] = [
 /// Returns whether a container starts the server of a well-known database, and not a tool of its image.
 #[must_use]
 pub fn runs_database_server(container: &ContainerSpec) -> bool {
-    // The images' own entrypoints run their arguments, and pass options to the server.
-    let is_replaced =
-        |words: &&Vec<String>| !words.is_empty() && words.iter().all(|word| !word.contains("entrypoint"));
-    let words = container.entrypoint.as_ref().filter(is_replaced).or(container.command.as_ref());
-    let is_server = |first: &String| {
-        first.starts_with('-') || first.rsplit('/').next().is_some_and(|name| SERVER_COMMANDS.contains(&name))
-    };
-    is_database(container.get_image_name()) && words.and_then(|words| words.first()).is_none_or(is_server)
+    let entrypoint = container.entrypoint.as_deref().unwrap_or_default();
+    let command = container.command.as_deref().unwrap_or_default();
+    // Some images put an init program before their script.
+    let script = entrypoint.iter().position(|word| is_entrypoint(word));
+    is_database(container.get_image_name())
+        && match script {
+            None if !entrypoint.is_empty() => starts_server(&[entrypoint, command].concat()),
+            _ => {
+                let arguments = [&entrypoint[script.map_or(0, |index| index + 1)..], command].concat();
+                are_server_options(&arguments) || starts_server(&arguments)
+            }
+        }
+}
+
+fn get_file_name(path: &str) -> &str {
+    path.rsplit('/').next().unwrap_or(path)
+}
+
+/// Returns whether a word names a script like those of the images, which run their arguments.
+fn is_entrypoint(word: &str) -> bool {
+    !word.contains(char::is_whitespace) && get_file_name(word).contains("entrypoint")
+}
+
+/// Returns whether an image's entrypoint passes these arguments to the server.
+fn are_server_options(arguments: &[String]) -> bool {
+    arguments.first().is_none_or(|first| first.starts_with('-'))
+}
+
+/// Returns whether a command starts a server, itself or through programs that run their arguments.
+fn starts_server(mut words: &[String]) -> bool {
+    while let [first, rest @ ..] = words {
+        words = match get_file_name(first) {
+            "exec" | "env" | "nohup" | "if" | "then" | "else" | "do" | "{" => rest,
+            // The first argument is a user, who often has the name of the server.
+            "gosu" | "su-exec" => rest.get(1..).unwrap_or_default(),
+            "sh" | "ash" | "bash" | "dash" | "su"
+                if !rest.first().is_some_and(|word| is_entrypoint(word)) =>
+            {
+                return shell_starts_server(rest);
+            }
+            // A variable for the command, or a shell that runs the entrypoint.
+            name if first.contains('=') || matches!(name, "sh" | "ash" | "bash" | "dash") => rest,
+            _ if is_entrypoint(first) && are_server_options(rest) => return true,
+            _ if is_entrypoint(first) => rest,
+            name => return SERVER_COMMANDS.contains(&name),
+        };
+    }
+    false
+}
+
+/// Returns whether the arguments of a shell have a script with a command that starts a server.
+fn shell_starts_server(arguments: &[String]) -> bool {
+    let is_script_option =
+        |word: &String| word.starts_with('-') && !word.starts_with("--") && word.contains('c');
+    let mut operands = arguments.iter().skip_while(|word| !is_script_option(word)).skip(1);
+    let Some(script) = operands.find(|word| !word.starts_with('-')) else { return false };
+    // The next operand is `$0`.
+    let parameters = Vec::from_iter(operands.skip(1).cloned());
+    // Operators become words of their own, unless they are in quotes. A comment still ends with its line.
+    let script = script.replace("\\\n", "").replace([';', '&', '|', '('], " ; ").replace(')', " ");
+    let mut words = shlex::split(&script.replace('\n', "\n ; ")).unwrap_or_default();
+    if let Some(index) = words.iter().rposition(|word| word == "$@") {
+        // Only the first words can name a program, and the limit keeps shells from nesting without end.
+        words.splice(index..=index, parameters.into_iter().take(MAX_PARAMETERS));
+    }
+    words.split(|word| word == ";").any(starts_server)
 }
 
 /// Returns whether `image` is PostgreSQL, with or without an extension.

@@ -80,7 +80,8 @@ pub fn check_started_databases(state: &State, command: &Command) -> Result<(), R
         {
             return Err(Refusal::new(format!(
                 "{} cannot start, because a single container runs the same database on {data}, and two \
-                 servers would damage it; stop that container first",
+                 servers would damage it; stop that container first, or remove it if several nodes can reach \
+                 the data",
                 service.name
             )));
         }
@@ -89,8 +90,7 @@ pub fn check_started_databases(state: &State, command: &Command) -> Result<(), R
 }
 
 /// Returns whether a container runs the server of a known database on data that others can mount too.
-#[must_use]
-pub fn serves_mounted_database(spec: &ServiceSpec) -> bool {
+fn serves_mounted_database(spec: &ServiceSpec) -> bool {
     let container = &spec.template.container;
     runs_database_server(container) && container.writes_data()
 }
@@ -181,7 +181,8 @@ impl Server<'_> {
             let is_same = |mount: &DataMount| {
                 mount.is_writable && mount.data == *self.data && mount.subpath.as_deref() == self.subpath
             };
-            node.map_or(!other.is_standalone(), |node| self.has_files_of(node)) && mounts.iter().any(is_same)
+            let may_reach = !other.is_standalone() || self.is_shared();
+            node.map_or(may_reach, |node| self.has_files_of(node)) && mounts.iter().any(is_same)
         };
         let mut serving = self.state.tasks_of(other.id).filter(|task| is_serving(task));
         self.is_same_program(container.get_image_name())
@@ -189,7 +190,28 @@ impl Server<'_> {
             && !other.removing
             && !self.replaces(container)
             && (serving.any(|task| has_same_files(task.slot, task.node))
-                || (awaits_task(self.state, other) && has_same_files(Slot::Replica(1), None)))
+                || (awaits_task(self.state, other) && has_same_files(Slot::Replica(1), None))
+                || (self.may_start_unseen(other) && has_same_files(Slot::Replica(1), None)))
+    }
+
+    /// Returns whether `other` is a container that may start on another node with the same data. Its start is
+    /// no command, so the cluster learns of it late, and neither node sees the other's server.
+    fn may_start_unseen(&self, other: &Service) -> bool {
+        let is_elsewhere =
+            |node: NodeId| self.node.is_none_or(|own| own == node) && self.node_of(other) != Some(node);
+        self.is_shared()
+            && other.is_standalone()
+            && !accepts_loss(&other.spec)
+            && self.state.nodes().any(|node| is_elsewhere(node.id))
+    }
+
+    fn node_of(&self, container: &Service) -> Option<NodeId> {
+        self.state.tasks_of(container.id).find_map(|task| task.node)
+    }
+
+    fn is_shared(&self) -> bool {
+        matches!(self.data, DataId::Volume(name)
+            if self.state.volume(name).is_some_and(|volume| volume.is_shared()))
     }
 
     /// Returns the effect of an earlier version, or of a higher major one, than has last had the data.
@@ -216,9 +238,7 @@ impl Server<'_> {
 
     /// Returns whether the server finds what a task on `node` has in the data.
     fn has_files_of(&self, node: NodeId) -> bool {
-        let is_shared = matches!(self.data, DataId::Volume(name)
-            if self.state.volume(name).is_some_and(|volume| volume.is_shared()));
-        is_shared || self.node.is_none_or(|own| own == node)
+        self.is_shared() || self.node.is_none_or(|own| own == node)
     }
 
     /// Returns whether Docker Compose recreates `other`. It stops that container only after it has created

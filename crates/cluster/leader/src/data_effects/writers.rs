@@ -73,6 +73,10 @@ pub(super) fn list_effects(comparison: &Comparison<'_>) -> Vec<DataEffect> {
             // A directory around or within written data has no record of its own.
             (None, !has_mounted(before, used))
         } else {
+            // A container's server may be about to write the volume for the first time.
+            if !has_mounted(before, used) || !has_tasks(before, &used.service) {
+                effects.extend(find_container_writer(after, used));
+            }
             continue;
         };
         if let Some(earlier) = earlier_image.filter(|earlier| !is_same_image(earlier, &used.image)) {
@@ -86,14 +90,18 @@ pub(super) fn list_effects(comparison: &Comparison<'_>) -> Vec<DataEffect> {
                 let effect = DataEffect::new(&used.service, &used.data, EffectKind::AnotherWriter { other });
                 effects.push(DataEffect { is_shown_by_file, ..effect });
             }
-            let service = after.service_named(&used.service);
-            if let Some(other) = service.and_then(|service| find_twin_container(after, service, &used.data)) {
-                let effect = DataEffect::new(&used.service, &used.data, EffectKind::AnotherWriter { other });
-                effects.push(DataEffect { is_shown_by_file: false, ..effect });
-            }
+            effects.extend(find_container_writer(after, used));
         }
     }
     effects
+}
+
+/// Returns an effect if a single container runs the same database server on the data of `used`.
+fn find_container_writer(after: &State, used: &Use) -> Option<DataEffect> {
+    let service = after.service_named(&used.service).filter(|_| has_tasks(after, &used.service))?;
+    let other = find_twin_container(after, service, &used.data)?;
+    let effect = DataEffect::new(&used.service, &used.data, EffectKind::AnotherWriter { other });
+    Some(DataEffect { is_shown_by_file: false, ..effect })
 }
 
 /// Returns whether two names are one image. A build is named after its service, and keeps its digest when

@@ -480,6 +480,50 @@ fn only_a_server_is_kept_from_the_data_of_a_running_database() {
 }
 
 #[test]
+fn a_shell_counts_as_the_server_that_its_script_starts() {
+    let mut world = World::at_newest_level(1);
+    world.apply("shop", vec![("db", create_service("postgres:17.2", VOLUME))]).unwrap();
+    world.run_for(60_000);
+    for (script, is_server) in [
+        ("exec postgres", true),
+        ("chown postgres /data&&exec gosu postgres postgres -D /data", true),
+        ("# it's late\nsleep 1; A=/b su-exec postgres /usr/bin/postgres", true),
+        ("docker-entrypoint.sh postgres", true),
+        ("exec docker-entrypoint.sh -c fsync=off", true),
+        ("su postgres -c 'cd /; postgres'", true),
+        ("bash", false),
+        ("gosu postgres pg_dump -h $(hostname) \\\n postgres | gzip", false),
+        ("docker-entrypoint.sh psql -U postgres -c 'select 1; postgres'", false),
+    ] {
+        let words = ["sh", "-ec", script].map(str::to_owned);
+        // The entrypoint may have any part of the words.
+        for split in 0..=words.len() {
+            let spec = modify(create_database("postgres:17.2", "sh"), |spec| {
+                spec.template.container.entrypoint = Some(words[..split].to_vec());
+                spec.template.container.command = Some(words[split..].to_vec());
+            });
+            assert_eq!(!list_harms(&world, &spec).is_empty(), is_server, "{script}, split at {split}");
+        }
+    }
+    assert!(list_harms(&world, &create_database("postgres:17.2", "bash -l")).is_empty());
+}
+
+#[test]
+fn a_stopped_database_on_a_shared_volume_counts_for_other_nodes() {
+    let mut world = World::at_newest_level(2);
+    let options = [("type", "nfs"), ("o", "addr=192.0.2.1"), ("device", ":/data")];
+    let options = options.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
+    let spec = VolumeSpec { options, ..VolumeSpec::default() };
+    world.request(Command::CreateVolume { name: VOLUME.to_owned(), spec, node: None }).unwrap();
+    let (own, other, spec) = (world.node(0), world.node(1), create_database("postgres:17.2", "postgres"));
+    let id = create(&mut world, "db", spec.clone(), own);
+    set_phase(&mut world, id, ContainerPhase::Exited, Some(0));
+    for (node, count) in [(Some(own), 0), (Some(other), 1), (None, 1)] {
+        assert_eq!(list_container_effects(&world.state, "new", &spec, node).len(), count, "{node:?}");
+    }
+}
+
+#[test]
 fn a_database_in_a_container_gets_no_twin_and_no_earlier_image() {
     let mut world = World::at_newest_level(1);
     let of_compose = |image: &str, number: &str| {
