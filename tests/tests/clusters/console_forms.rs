@@ -31,13 +31,13 @@ fn follow_repository(cluster: &Cluster, console: &Console<'_>) {
     };
     let first = commit(1);
     assert_eq!(console.post("add-source", &["name=shop", &format!("url={}", server.ssh_url("shop"))]), "");
-    // Only the webhook can be in time for the commits.
-    cluster.run_line("source set shop --interval 1h");
     let source = cluster.read_json(&["get", "sources", "shop"]);
     let key = source[0]["deploy_key"].as_str().unwrap().trim();
     let page = console.read("source?name=shop");
     assert!(key.starts_with("ssh-ed25519 ") && page.contains(key), "{key} {page}");
     server.authorize(key);
+    // Only the webhook can be in time for the second commit.
+    cluster.run_line("source set shop --interval 1h");
 
     let shown = cluster.run_line("source show shop");
     let secret = shown.lines().find_map(|line| line.strip_prefix("Secret of the webhook: ")).unwrap();

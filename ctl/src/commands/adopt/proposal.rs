@@ -22,7 +22,7 @@ use std::{
 use wharf_adopt::{Choices, ExternalNetwork, Files, Group, Plan, Survey, VolumeCopy};
 use wharf_client::apply::Stack;
 use wharf_compose::{LoadInput, MountFrom, MountKind, Project};
-use wharf_model::{format_slot_volume_name, keywords::Keyword};
+use wharf_model::{ALLOW_LABEL, format_slot_volume_name, keywords::Keyword};
 use wharf_proto::remarks::NoteKind;
 use wharf_proto::v1::{
     self, Kind, Network, NetworkSpec, PlanStackResponse, StackSpec, Volume, offered_mount::Meaning,
@@ -204,6 +204,7 @@ impl Trial<'_> {
         let mut tried = StackSpec { skips_point: true, ..spec.clone() };
         self.declare_awaited(&mut tried, group, earlier);
         remove_settled_labels(&mut tried, group);
+        admit_present_clients(&mut tried);
         let mut plan = client.plan_stack(&tried, &intent, /* show_values */ false).await?.plan;
         if let KeptFiles::Own { node, .. } = &kept {
             if use_in_place(&mut tried, &plan, node) {
@@ -338,6 +339,18 @@ fn remove_settled_labels(spec: &mut StackSpec, group: &Group) {
             container.map(|container| &mut container.labels).into_iter().chain([&mut service.labels])
         {
             labels.retain(|name, _| !group.proxies.iter().any(|proxy| proxy.settles_label(name)));
+        }
+    }
+}
+
+/// Opens the ports that Docker has opened past the firewall. The cluster does that for an adoption, which it
+/// does not know of yet, and would refuse them.
+fn admit_present_clients(spec: &mut StackSpec) {
+    for service in spec.services.values_mut() {
+        // The plan reports an invalid spec.
+        let parsed = wharf_model::ServiceSpec::try_from(service.clone());
+        if parsed.is_ok_and(|parsed| !parsed.list_unlimited_ports().is_empty()) {
+            service.labels.insert(ALLOW_LABEL.to_owned(), "everybody".to_owned());
         }
     }
 }

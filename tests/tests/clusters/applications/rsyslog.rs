@@ -23,13 +23,12 @@ fn the_logs_of_all_nodes_outlive_their_machines() {
     cluster.apply(&format!("{before}    image: {image}\n    {placement}\n    command:{after}"));
     cluster.apply(&format!(
         "name: shop
-{}    image: {image}
-    command: [sh, -c, 'while echo order of $$NODE; do sleep 1; done']
+{}    command: [sh, -c, 'while echo order of $$NODE; do sleep 1; done']
     environment: {{NODE: '{{{{.Node.Hostname}}}}'}}
     stop_signal: SIGKILL
     deploy: {{mode: global}}
 ",
-        find_block(1)
+        find_block(1).replace("nginx:1.27", &image)
     ));
     let search = "exec logs/rsyslog -- grep -r order /logs";
     cluster.wait_for_output(search, &["/shop_web.", "order of a1", "order of a2"]);
