@@ -7,7 +7,7 @@ use tonic::Status;
 use super::{
     plan::{check_losses, plan_change},
     stack_spec::check_local_volumes,
-    stacks::parse_service_name,
+    stacks::{check_full_disks, parse_service_name},
     visibility::convert_written_service,
 };
 use crate::{
@@ -75,6 +75,15 @@ pub(super) async fn apply(call: &Call, request: ApplyServiceRequest) -> Result<A
     }
     // Like `wharf scale` and `wharf restart`, an operation has no plan, but only notes.
     let refuse = |status| call.record_failure(audit::describe_command(&state, &command), status);
+    // With new contents of its secrets or configs, a forced update cannot be told from `wharf restart`.
+    if let Some(known) = state.service_named(&service)
+        && known.spec.template.restarted != spec.template.restarted
+        && !spec.template.container.files.is_empty()
+        && state.follows_compose(known)
+    {
+        let checked = check_full_disks(call, &command, std::slice::from_ref(&service));
+        checked.map_err(|refusal| refuse(name_own_client(&refusal)))?;
+    }
     let plan = if is_operation {
         let checked = check_losses(call, &state, &command, /* omission */ None).await;
         checked.map_err(|refusal| refuse(name_own_client(&refusal)))?;

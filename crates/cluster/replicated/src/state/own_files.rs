@@ -31,16 +31,22 @@ impl State {
     /// has asked for consent then. The restart of a task or of a dependency is none.
     fn may_lose_files_to_full_disk(&self, task: &Task) -> bool {
         let Some(service) = self.service(task.service) else { return false };
-        let is_restarted = self
-            .template_of(task)
-            .is_some_and(|template| template.restarted != service.spec.template.restarted);
+        let Some(template) = self.template_of(task) else { return false };
+        let current = &service.spec.template;
+        let is_restart = |origin: ReleaseOrigin| {
+            // A restart that brings the contents of replaced secrets or configs is a change of the service.
+            origin == ReleaseOrigin::Restart
+                || (origin == ReleaseOrigin::Service
+                    && !template.has_same_settings(current)
+                    && self.is_same_container(template, current))
+        };
         let stack = self.stack(&service.name.stack);
         let mut changes = stack.into_iter().flat_map(|stack| stack.list_changes(&service.name.service));
-        is_restarted
+        template.restarted != current.restarted
             && self.has_full_disk(task)
             && changes.find(|(_, change)| change.replaces_tasks).is_some_and(|(release, _)| {
                 let mut dependencies = service.spec.depends_on.iter();
-                release.origin == ReleaseOrigin::Restart
+                is_restart(release.origin)
                     && !dependencies
                         .any(|(name, needed)| needed.restart && release.services.contains_key(name))
             })
