@@ -16,7 +16,7 @@ use std::{
     process::{Child, Command, Stdio},
     time::Instant,
 };
-use wharf_tests::{Cluster, Docker, Options, import_program, wait_for};
+use wharf_tests::{Cluster, Docker, Options, import_busybox, import_program, wait_for};
 
 const PASSWORD: &str = "correct-horse";
 
@@ -97,8 +97,11 @@ fn each_user_has_exactly_the_rights_of_the_roles() {
     leaks::check_reused_name(&cluster, &image);
     grpc::repeat_write_as_viewer(&cluster, &image);
     check_removal(&cluster);
+    // Viewers may save only an image that no service runs.
+    let unused = import_busybox(&cluster, "1");
     let differences =
-        [docker::compare_routes(&cluster, &image), grpc::compare_calls(&cluster, &image)].concat();
+        [docker::compare_routes(&cluster, &image, &unused), grpc::compare_calls(&cluster, &image, &unused)]
+            .concat();
     assert!(differences.is_empty(), "differences from docs/roles.md:\n{}", differences.join("\n"));
 }
 

@@ -263,7 +263,11 @@ services:
     cluster.fetch_route(0, burst[0], &burst).unwrap_err();
     cluster.wait_for_output("proxy logs", &["only the last 50 requests", "add --until"]);
 
-    let count = |options: &str, field| sum_field(&cluster, &format!("--context ann {options}"), field);
+    // A team gets no measurements of requests from the minute in which its stack was created.
+    let count = |options: &str, field| {
+        let _ = request("/cgi-bin/order");
+        sum_field(&cluster, &format!("--context ann {options}"), field)
+    };
     for (options, field) in [("--routes shop/web.2", "slow_requests"), ("web.2", "memory")] {
         let is_measured = |sum: &Result<f64, String>| sum.as_ref().is_ok_and(|sum| *sum > 0.0);
         let _ = wait_until(&format!("{options} has {field}"), 120, || count(options, field), is_measured);

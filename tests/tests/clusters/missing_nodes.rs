@@ -8,7 +8,10 @@ use wharf_tests::{Cluster, Options, Process, import_busybox, wait_until};
 
 /// Starts a cluster with the stack `shop`. Its service `web` runs on a1, and `talk` on a2.
 fn start_shop(web: &str, talk: &str) -> Cluster {
-    let cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::default() });
+    // A silent node has to be down soon, but not after a stall of a busy machine.
+    let controller_args = ["--missed-heartbeats", "30"].map(str::to_owned).into();
+    let cluster =
+        Cluster::start_with(Options { controllers: 1, agents: 2, controller_args, ..Options::default() });
     let image = import_busybox(&cluster, "1");
     let describe = |script: &str, node: &str, driver: &str| {
         format!(

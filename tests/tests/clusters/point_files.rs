@@ -163,7 +163,7 @@ fn the_broken_repository_of_another_application_stops_no_update() {
 
     // An undo without room for its point changes nothing, so the update does not count as undone.
     cluster.run_ok(&["exec", "home/blog", "sh", "-ec", "yes | head -c 45000000 >/pages/large"]);
-    cluster.run_err(&["rollout", "undo", "home", "--accept-loss", "--yes"]);
+    cluster.expect_refusal("rollout undo home/blog --accept-loss --yes", "of disk space are missing");
     let list_outcomes = || {
         let releases = cluster.try_releases("home").unwrap_or_default();
         Vec::from_iter(releases.iter().skip(1).take(2).map(|release| release["outcome"].clone()))

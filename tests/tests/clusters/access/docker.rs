@@ -98,8 +98,9 @@ fn create_request(cluster: &Cluster, route: &str, path: &str, image: &str) -> (S
     (query.to_owned(), body)
 }
 
-/// Returns the differences from the table. This removes the objects named `shop_docker`.
-pub fn compare_routes(cluster: &Cluster, image: &str) -> Vec<String> {
+/// Returns the differences from the table. This removes the objects named `shop_docker`. No service runs the
+/// image `unused`.
+pub fn compare_routes(cluster: &Cluster, image: &str, unused: &str) -> Vec<String> {
     for caller in &super::table::CALLERS[1..] {
         let context = ClientContext::load(cluster.path(&format!("{caller}.json")).as_ref()).unwrap();
         cluster.write_file(&format!("{caller}.pem"), &format!("{}{}", context.cert_pem, context.key_pem));
@@ -122,6 +123,7 @@ pub fn compare_routes(cluster: &Cluster, image: &str) -> Vec<String> {
     let own = format!("{}/shop/copy", cluster.registry_address());
     for entry in read_calls("**Docker's API:**") {
         let (method, pattern) = entry.name.split_once(' ').unwrap();
+        let image = if matches!(pattern, "/images/get" | "/images/{image}/get") { unused } else { image };
         let names = [
             ("{container}", &*container),
             ("{task}", &task),

@@ -412,14 +412,14 @@ async fn call(channel: Channel, name: String, request: Vec<u8>) -> Status {
 }
 
 /// Returns the differences from the table. This removes the stack `shop`.
-pub fn compare_calls(cluster: &Cluster, image: &str) -> Vec<String> {
+pub fn compare_calls(cluster: &Cluster, image: &str, unused: &str) -> Vec<String> {
     let entries = read_entries();
     let address = cluster.controller_addresses().remove(0);
     let load =
         |caller: &str| ClientContext::load(Path::new(&cluster.path(&format!("{caller}.json")))).unwrap();
     let contexts: Vec<(&str, ClientContext)> =
         super::table::CALLERS[1..].iter().map(|caller| (*caller, load(caller))).collect();
-    let image = image.to_owned();
+    let (image, unused) = (image.to_owned(), unused.to_owned());
     let task = cluster.running_tasks("shop/web").remove(0).id;
     let empty = cluster.write_file("empty-frame", "\0\0\0\0\0");
     let compare = async move {
@@ -446,6 +446,7 @@ pub fn compare_calls(cluster: &Cluster, image: &str) -> Vec<String> {
                 Some(v1::object::Object::Service(service)) => *service,
                 _ => v1::Service::default(),
             };
+            let image = if entry.name.ends_with("/image/save") { &unused } else { &image };
             let objects = Objects { image: image.clone(), task: task.clone(), service };
             let mut answers = BTreeMap::new();
             answers.insert("stranger", call_without_certificate(&address, &entry.name, &empty));

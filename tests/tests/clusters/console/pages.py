@@ -390,13 +390,17 @@ def return_to_release(console):
 
 def find_problems(console):
     console.open("")
-    wharf("apply", "-f", "-", "--yes", "--detach", stdin=BLOG)
+    # The failing services come later, because a second apply would restart them.
+    only_search = "name: blog\nservices:\n" + BLOG[BLOG.index("  search:") :]
+    wharf("apply", "-f", "-", "--yes", "--detach", stdin=only_search)
     console.shows("#problems", re.compile("blog/search finds no node.*Each task reserves .*iB of memory"))
-    wharf("apply", "-f", "-", "--yes", "--detach", stdin=BLOG.replace("9000G", "1000G"))
+    wharf("apply", "-f", "-", "--yes", "--detach", stdin=only_search.replace("9000G", "1000G"))
     search = "[data-key='no-node:blog/search']"
     console.shows(search, "Each task reserves 1000GiB")
     expect(console.page.locator(search).get_by_role("link", name="Edit")).to_be_visible()
     expect(console.page.locator(search)).not_to_contain_text("Return to version")
+    wharf("rm", "stack", "blog", "--yes")
+    wharf("apply", "-f", "-", "--yes", "--detach", stdin=BLOG)
     console.shows("#problems", re.compile("blog/worker has failed.*code 3"))
     console.shows("#problems", re.compile("2 services are failing.*blog/mailer has failed", re.S))
     request_fault("cut the power of a2")
