@@ -80,6 +80,7 @@ fn save_through_sftp(cluster: &Cluster, console: &Console<'_>) {
         ],
     );
     assert!(answer.contains("The repository works") || answer.contains("This takes longer"), "{answer}");
-    let count_backups = || fs::read_dir(format!("{served}/backups/snapshots")).map_or(0, Iterator::count);
+    let count_backups =
+        || fs::read_dir(format!("{served}/backups/state/snapshots")).map_or(0, Iterator::count);
     wait_until("the server has a backup", 120, count_backups, |count| *count > 0);
 }
