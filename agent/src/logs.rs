@@ -9,7 +9,7 @@ use thiserror::Error;
 use tokio::sync::mpsc;
 use wharf_files::run_blocking;
 use wharf_model::ids::TaskId;
-use wharf_proto::logs::SearchError;
+use wharf_proto::logs::{Line, SearchError, TaskOrigins, pack_lines};
 use wharf_proto::v1::stream_data::Data;
 use wharf_proto::v1::{LogEntry, LogsRequest, StreamData, TaskLogs};
 use wharf_runtime::logs::{Entry, LineReader, Start};
@@ -57,21 +57,18 @@ pub async fn send_task_log(
         return send_error(&LogError::UnknownTask(request.task), sender).await;
     };
     let options = request.options.unwrap_or_default();
-    let to_entry = |entry: Entry| LogEntry {
-        task: name.clone(),
+    let origins = TaskOrigins::new(&LogEntry {
+        task: name,
         node: node_name.to_owned(),
-        stream: entry.stream.as_str().to_owned(),
-        at: entry.at,
-        line: entry.line.into(),
-        partial: entry.partial,
         task_id: task.to_string(),
         ..LogEntry::default()
-    };
+    });
+    let accepts_batches = options.accepts_batches;
     let (batches, mut unsent) = mpsc::channel(QUEUED_BATCHES);
     let sending = async move {
         while let Some(lines) = unsent.recv().await {
-            for line in lines {
-                if sender.send(StreamData { data: Some(Data::Log(to_entry(line))) }).await.is_err() {
+            for entry in to_messages(lines, &origins, accepts_batches) {
+                if sender.send(StreamData { data: Some(Data::Log(entry)) }).await.is_err() {
                     return;
                 }
             }
@@ -81,6 +78,17 @@ pub async fn send_task_log(
     if let Err(error) = result {
         send_error(&error, sender).await;
     }
+}
+
+/// Returns the messages that carry lines of a task.
+pub(crate) fn to_messages(lines: Vec<Entry>, origins: &TaskOrigins, accepts_batches: bool) -> Vec<LogEntry> {
+    let to_line = |entry: Entry| Line {
+        origin: origins.select(entry.stream.as_str()),
+        at: entry.at,
+        text: entry.line.into(),
+        partial: entry.partial,
+    };
+    pack_lines(lines.into_iter().map(to_line).collect(), accepts_batches)
 }
 
 /// Reads the requested part of a task's log for the Docker API, in batches with the lines that are available.

@@ -1,5 +1,8 @@
 //! Rules for streams of log lines, on which clients, controllers and agents must agree: the patterns of
-//! searches, and the position at which a broken stream continues.
+//! searches, batches, the order of merged logs, and the position at which a broken stream continues.
+
+mod lines;
+mod merge;
 
 use std::collections::BTreeMap;
 
@@ -8,6 +11,8 @@ pub use regex::{bytes::Regex, escape};
 use thiserror::Error;
 
 use crate::v1::{LogEntry, LogsContinuation, LogsRequest};
+pub use lines::{Line, TaskOrigins, pack_lines, unpack_lines};
+pub use merge::Merge;
 
 /// Longest pattern in bytes.
 pub const MAX_PATTERN_LENGTH: usize = 1024;
@@ -59,13 +64,6 @@ impl LogEntry {
     #[must_use]
     pub fn is_message(&self) -> bool {
         self.stream == "wharf"
-    }
-
-    /// Returns the time by which the entry is merged with those of other logs. Messages come first, because
-    /// their own time would hold back the older lines that follow them.
-    #[must_use]
-    pub fn sort_key(&self) -> u64 {
-        if self.is_message() { 0 } else { self.at }
     }
 }
 
@@ -136,24 +134,29 @@ impl LogProgress {
         let LogsRequest { tail, since, .. } = self.request;
         let continuation =
             (!last_received.is_empty()).then_some(LogsContinuation { last_received, tail, since });
-        LogsRequest { follow, continuation, ..self.request.clone() }
+        LogsRequest { follow, continuation, accepts_batches: true, ..self.request.clone() }
     }
 
-    /// Returns whether an entry is new.
+    /// Returns the lines of an entry that are new.
     ///
     /// # Errors
     /// If it shows that the leader has ignored the pattern.
-    pub fn accept(&mut self, entry: &LogEntry) -> Result<bool, SearchError> {
-        if entry.is_message() {
-            return Ok(true);
-        }
-        if !self.request.pattern.is_empty() && !entry.is_match {
+    pub fn accept(&mut self, entry: LogEntry) -> Result<Vec<Line>, SearchError> {
+        let mut lines = unpack_lines(entry);
+        let is_unfiltered = |line: &Line| !line.origin.is_match && !line.origin.is_message();
+        if !self.request.pattern.is_empty() && lines.iter().any(is_unfiltered) {
             return Err(SearchError::OldLeader);
         }
-        if let Some(position) = self.positions.get_mut(&entry.task_id) {
-            return Ok(position.advance(entry.at));
+        lines.retain(|line| line.origin.is_message() || self.advance(line));
+        Ok(lines)
+    }
+
+    /// Moves past a line of a task. Returns `false` if the line is a repetition.
+    fn advance(&mut self, line: &Line) -> bool {
+        if let Some(position) = self.positions.get_mut(&line.origin.task_id) {
+            return position.advance(line.at);
         }
-        self.positions.insert(entry.task_id.clone(), LogPosition::after_first(entry.at, &self.request));
-        Ok(true)
+        self.positions.insert(line.origin.task_id.clone(), LogPosition::after_first(line.at, &self.request));
+        true
     }
 }

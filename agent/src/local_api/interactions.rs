@@ -11,12 +11,12 @@ use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status, Streaming};
 use wharf_proto::interact::starts_container;
+use wharf_proto::logs::TaskOrigins;
 use wharf_proto::v1::client_frame::Frame as FromClient;
 use wharf_proto::v1::server_frame::Frame;
 use wharf_proto::v1::stream_data::Data;
 use wharf_proto::v1::{ClientFrame, LogEntry, LogsRequest, ServerFrame, TaskInteraction};
 use wharf_replicated::databases::runs_database_server;
-use wharf_runtime::logs::Entry;
 
 use super::LocalApi;
 use crate::worker::Worker;
@@ -89,15 +89,17 @@ fn find_database(worker: &Worker, target: &str) -> Option<String> {
 pub(super) fn send_logs(worker: Arc<Worker>, request: LogsRequest) -> Response<ResponseStream<LogEntry>> {
     let (sender, batches) = mpsc::channel(logs::QUEUED_BATCHES);
     let client = sender.clone();
+    let accepts_batches = request.accepts_batches;
     let reading = tokio::spawn(async move {
         tokio::select! {
             result = logs::read_task_log(&worker, request, sender) => result,
             () = client.closed() => Ok(()),
         }
     });
-    // The lines of a batch are ready at once, so they are sent together.
-    let entries =
-        ReceiverStream::new(batches).flat_map(|lines| stream::iter(lines).map(|line| Ok(to_entry(line))));
+    let origins = TaskOrigins::new(&LogEntry::default());
+    let entries = ReceiverStream::new(batches)
+        .flat_map(move |lines| stream::iter(logs::to_messages(lines, &origins, accepts_batches)))
+        .map(Ok);
     // After the last batch, the result of the reading Tokio task is awaited. An error of it ends the
     // response.
     let failure = stream::once(reading).filter_map(|result| {
@@ -108,14 +110,4 @@ pub(super) fn send_logs(worker: Arc<Worker>, request: LogsRequest) -> Response<R
         future::ready(reason.map(|reason| Err(Status::failed_precondition(reason))))
     });
     Response::new(Box::pin(entries.chain(failure)))
-}
-
-fn to_entry(line: Entry) -> LogEntry {
-    LogEntry {
-        stream: line.stream.as_str().to_owned(),
-        at: line.at,
-        line: line.line.into(),
-        partial: line.partial,
-        ..LogEntry::default()
-    }
 }

@@ -307,6 +307,15 @@ async fn logs_are_sent_on_request() {
     assert_eq!(lines(&mut answer, 2).await, ["shop/web.1 line 28", "shop/web.1 line 29"]);
     assert!(with_deadline("the end", answer.inbound.message()).await.unwrap().is_none());
 
+    session.send(request_logs("1", LogsRequest { accepts_batches: true, ..LogsRequest::default() })).await;
+    let mut answer = controller.next_stream().await;
+    check_stream_id(answer.inbound.message().await.unwrap().unwrap().data);
+    let data = with_deadline("a batch", answer.inbound.message()).await.unwrap().unwrap().data;
+    let Some(Data::Log(batch)) = data else { panic!("unexpected: {data:?}") };
+    assert_eq!((batch.lines.len(), batch.origins.len()), (30, 1));
+    assert_eq!((&*batch.origins[0].stream, &*batch.lines[29].text), ("stderr", &b"line 29"[..]));
+    assert!(with_deadline("the end", answer.inbound.message()).await.unwrap().is_none());
+
     // Line 27 was written at 2026-01-02T03:04:27.5Z. The first number is 03:04:05 of that day, in
     // milliseconds since 1970.
     let since = 1_767_323_045_000 + 27_000 - 5_000 + 500;

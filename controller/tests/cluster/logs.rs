@@ -9,6 +9,7 @@ use crate::{
     agent::{Agent, Behavior},
     harness::{Client, Cluster, apply, create_web_stack, wait_for_running},
 };
+use wharf_proto::logs::{pack_lines, unpack_lines};
 use wharf_proto::v1::{
     ClientFrame, Exec, Interaction, LogEntry, LogsRequest, client_frame, interaction, server_frame,
 };
@@ -37,6 +38,17 @@ async fn the_logs_of_all_tasks_are_merged_in_order() {
     let names: std::collections::BTreeSet<&str> = lines.iter().map(|line| line.task.as_str()).collect();
     assert_eq!(names.into_iter().collect::<Vec<_>>(), ["shop/web.1", "shop/web.2", "shop/web.3"]);
     assert!(lines.iter().all(|line| matches!(line.node.as_str(), "one" | "two")));
+
+    // These agents send no batches, as those of the previous release. Clients get them all the same.
+    let request =
+        LogsRequest { target: "shop/web".to_owned(), accepts_batches: true, ..LogsRequest::default() };
+    let mut batches = client.logs(request).await.unwrap().into_inner();
+    let mut batched = Vec::new();
+    while let Some(batch) = batches.message().await.unwrap() {
+        assert!(!batch.lines.is_empty(), "{batch:?}");
+        batched.extend(unpack_lines(batch));
+    }
+    assert_eq!(pack_lines(batched, /* accepts_batches */ false), lines);
 
     assert_eq!(read(&mut client, "shop/web.2").await.unwrap().len(), 2);
     assert_eq!(read(&mut client, "shop/none").await.unwrap_err().code(), Code::NotFound);

@@ -1,6 +1,7 @@
 //! Tests `wharf logs` with fake controllers. `cluster.script` has their answers, and records the requests.
 
 use crate::support::{Cluster, service};
+use wharf_proto::logs::{Line, pack_lines};
 use wharf_proto::v1::LogEntry;
 
 /// Returns a log line that was written `seconds` after the start of 1970.
@@ -52,14 +53,15 @@ fn a_broken_log_stream_continues_after_the_last_lines() {
     // The lines of each stream that the fake controllers return. All but the last stream break.
     let mut logs = cluster.script.logs.lock().unwrap();
     logs.push_back(lines[..2].to_vec());
-    // The second request starts at the first task's last line, so printed lines are repeated.
-    logs.push_back(lines.to_vec());
+    // The second request starts at the first task's last line, so its batch repeats printed lines.
+    logs.push_back(pack_lines(lines.map(Line::from).to_vec(), /* accepts_batches */ true));
     drop(logs);
     let printed = cluster.run(&["logs", "-f", "--tail", "2", "shop/web"]).expect_success();
     let expected = "shop/web.1 | one\nshop/web.2 | two\nshop/web.1 | three\nshop/web.2 | four\n";
     assert_eq!(printed, expected);
     let requests = cluster.script.log_requests.lock().unwrap();
     assert_eq!((requests[0].tail, requests[0].since), (Some(2), 0));
+    assert!(requests[0].accepts_batches);
 }
 
 #[test]

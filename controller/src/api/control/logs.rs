@@ -9,7 +9,11 @@ mod task;
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use tokio::{sync::mpsc, task::JoinSet};
+use futures::{StreamExt, stream};
+use tokio::{
+    sync::{mpsc, oneshot},
+    task::JoinSet,
+};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
@@ -30,16 +34,16 @@ use crate::{
 use task::TaskLog;
 use wharf_model::ids::TaskId;
 use wharf_proto::{
-    logs::Regex,
+    logs::{Line, Regex, pack_lines},
     v1::{LogEntry, LogsRequest, RemovedLog, RemovedLogs},
 };
 use wharf_replicated::{access::Action, state::State};
 
-/// Capacity of the queue of lines to the client.
-const QUEUE_CAPACITY: usize = 256;
+/// Number of batches of lines that can wait for the client.
+const QUEUE_CAPACITY: usize = 2;
 
 /// Queue of lines to the client. Sending fails only if the client has disconnected.
-type Client = mpsc::Sender<Result<LogEntry, Status>>;
+type Client = mpsc::Sender<Vec<Line>>;
 
 /// Sends the requested lines, and also new ones if the client follows the log.
 pub(super) async fn send_logs(call: &Call, request: LogsRequest) -> Result<ResponseStream<LogEntry>, Status> {
@@ -50,7 +54,9 @@ pub(super) async fn send_logs(call: &Call, request: LogsRequest) -> Result<Respo
     let RequestedLogs { target, removed } = find_logs(call, &sessions, &state, &request).await?;
     let pattern = request.compile_pattern().map_err(|error| Status::invalid_argument(error.to_string()))?;
     let pattern = pattern.map(Arc::new);
-    let (client, stream) = mpsc::channel(QUEUE_CAPACITY);
+    let accepts_batches = request.accepts_batches;
+    let (client, batches) = mpsc::channel(QUEUE_CAPACITY);
+    let (fail, failure) = oneshot::channel::<Status>();
     let reader = Reader { core: core.clone(), sessions, holder: call.to_holder(), removed, request, pattern };
     tokio::spawn(async move {
         let mut leadership = reader.core.leadership.clone();
@@ -62,9 +68,18 @@ pub(super) async fn send_logs(call: &Call, request: LogsRequest) -> Result<Respo
             () = stopping.cancelled() => Status::unavailable("this controller is stopping; try another one"),
         };
         // Fails only if the client has disconnected.
-        let _ = client.send(Err(final_status)).await;
+        let _ = fail.send(final_status);
     });
-    Ok(Box::pin(ReceiverStream::new(stream)))
+    let entries =
+        ReceiverStream::new(batches).flat_map(move |lines| stream::iter(pack_lines(lines, accepts_batches)));
+    // A reader that ends normally drops `fail`.
+    let failure = stream::once(failure).flat_map(|status| stream::iter(status.ok()));
+    Ok(Box::pin(entries.map(Ok).chain(failure.map(Err))))
+}
+
+/// Sends a note of the controller. That fails only if the client has disconnected, which ends the reader.
+async fn send_note(client: &Client, note: LogEntry) {
+    let _ = client.send(vec![Line::from(note)]).await;
 }
 
 /// Logs that a request selects.
@@ -124,11 +139,10 @@ impl Reader {
     /// Sends the logs of the removed tasks and of `target`, which is `None` if only removed tasks match the
     /// request.
     async fn run(&self, target: Option<ServiceOrTask>, changes: Changes, client: &Client) {
-        // If sending fails, the client has disconnected, and `send_logs` ends this reader.
         if let Some(gap) = removed::describe_gap(&self.removed) {
             let missing_nodes = self.removed.missing_nodes.clone();
             let note = LogEntry { missing_nodes, ..task::note(&self.request.target, "", &gap) };
-            let _ = client.send(Ok(note)).await;
+            send_note(client, note).await;
         }
         let mut log_groups = self.open_removed_logs();
         let Some(target) = target else { return self.send_existing(log_groups, client).await };
@@ -140,7 +154,7 @@ impl Reader {
         let state = &self.core.published.state();
         let tasks = self.list_tasks(target, state);
         if let Some(note) = target.explain_empty(state, &tasks) {
-            let _ = client.send(Ok(LogEntry { nothing_read: log_groups.is_empty(), ..note })).await;
+            send_note(client, LogEntry { nothing_read: log_groups.is_empty(), ..note }).await;
         }
         if self.request.follow {
             // The logs of removed tasks are complete, so they are sent first.
@@ -160,8 +174,7 @@ impl Reader {
     async fn send_existing(&self, log_groups: Vec<Vec<TaskLog>>, client: &Client) {
         if log_groups.iter().any(|group| !group.is_empty()) && !merge::merge(log_groups, client).await {
             let note = task::note(&self.request.target, "", "no log could be read");
-            // Fails only if the client has disconnected.
-            let _ = client.send(Ok(LogEntry { unreadable: true, nothing_read: true, ..note })).await;
+            send_note(client, LogEntry { unreadable: true, nothing_read: true, ..note }).await;
         }
     }
 

@@ -13,15 +13,18 @@ use futures::{StreamExt, future::try_join_all, stream::select_all};
 use source::LogSource;
 use std::{
     collections::{BTreeMap, BTreeSet},
-    io::{Write, stderr, stdout},
+    io::{self, BufWriter, Write, stderr, stdout},
 };
 use wharf_client::Transport;
+use wharf_proto::logs::{Line, Merge};
 use wharf_proto::missing_nodes::describe_missing_nodes;
-use wharf_proto::v1::{LogEntry, LogsRequest, RemovedLogsRequest, history_api_client::HistoryApiClient};
+use wharf_proto::v1::{LogsRequest, RemovedLogsRequest, history_api_client::HistoryApiClient};
 use wharf_units::text::clean_output_line;
 
 /// Maximum number of services and tasks whose logs are printed together. Each one needs a stream.
 const MAX_STREAMS: usize = 64;
+/// Number of bytes that are written at a time.
+const BUFFER_SIZE: usize = 64 << 10;
 
 /// Prints the logs of tasks, and new lines with `--follow`.
 ///
@@ -76,23 +79,27 @@ pub(crate) async fn print_logs(client: &Client, args: Logs) -> Result<()> {
         coloured: use_colours() && !args.no_color,
     };
     // First print the existing lines, sorted by time. The followed streams below repeat the messages.
-    let mut print_existing =
-        |entry: &LogEntry| if args.follow && entry.is_message() { Ok(()) } else { printer.print(entry) };
+    let mut print_existing = |mut lines: Vec<Line>| {
+        if args.follow {
+            lines.retain(|line| !line.origin.is_message());
+        }
+        printer.print(&lines)
+    };
     match args.tail {
         // Each task of a slot has its own log, so the slot's last lines are only known when all logs are
         // read.
         Some(tail) => {
-            let mut entries = Vec::new();
-            merge(&mut sources, |entry| {
-                entries.push(entry);
+            let mut all = Vec::new();
+            merge(&mut sources, |lines| {
+                all.extend(lines);
                 Ok(())
             })
             .await?;
-            keep_last_lines(entries, tail).iter().try_for_each(&mut print_existing)?;
+            print_existing(keep_last_lines(all, tail))?;
         }
         // The followed streams below deliver the existing lines too.
         None if args.follow && args.grep.is_none() => {}
-        None => merge(&mut sources, |entry| print_existing(&entry)).await?,
+        None => merge(&mut sources, print_existing).await?,
     }
     if !args.follow {
         let is_incomplete = sources.iter().any(LogSource::is_incomplete);
@@ -112,9 +119,9 @@ pub(crate) async fn print_logs(client: &Client, args: Logs) -> Result<()> {
     for source in &mut sources {
         source.follow();
     }
-    let mut entries = select_all(sources.into_iter().map(|source| Box::pin(source.entries())));
-    while let Some(entry) = entries.next().await {
-        printer.print(&entry?)?;
+    let mut batches = select_all(sources.into_iter().map(|source| Box::pin(source.into_batches())));
+    while let Some(lines) = batches.next().await {
+        printer.print(&lines?)?;
     }
     Ok(())
 }
@@ -181,40 +188,31 @@ async fn add_removed_services(
 
 /// Returns the last lines of each slot. They come from its current task, and from previous tasks if the
 /// current task has printed too few lines.
-fn keep_last_lines(entries: Vec<LogEntry>, tail: u64) -> Vec<LogEntry> {
+fn keep_last_lines(mut lines: Vec<Line>, tail: u64) -> Vec<Line> {
     let mut counts: BTreeMap<String, u64> = BTreeMap::new();
-    let mut kept: Vec<LogEntry> = entries
-        .into_iter()
-        .rev()
-        .filter(|entry| {
-            // The tasks of a slot have the same name, so they share a count.
-            let count = counts.entry(entry.task.clone()).or_default();
-            if entry.is_message() {
-                return true;
-            }
-            *count += 1;
-            *count <= tail
-        })
-        .collect();
-    kept.reverse();
-    kept
+    lines.reverse();
+    lines.retain(|line| {
+        if line.origin.is_message() {
+            return true;
+        }
+        // The tasks of a slot have the same name, so they share a count.
+        let count = counts.entry(line.origin.task.clone()).or_default();
+        *count += 1;
+        *count <= tail
+    });
+    lines.reverse();
+    lines
 }
 
-/// Passes the entries of complete logs to `handle`, in the order of their timestamps.
-async fn merge(sources: &mut [LogSource<'_>], mut handle: impl FnMut(LogEntry) -> Result<()>) -> Result<()> {
-    // Next entry of each source, or `None` at its end.
-    let mut next_entries = try_join_all(sources.iter_mut().map(LogSource::next)).await?;
-    let time = |entry: &Option<LogEntry>| entry.as_ref().map(LogEntry::sort_key);
-    while let Some((earliest, _)) = next_entries
-        .iter()
-        .enumerate()
-        .filter_map(|(index, entry)| Some((index, time(entry)?)))
-        .min_by_key(|(_, at)| *at)
-    {
-        let next = sources[earliest].next().await?;
-        if let Some(entry) = std::mem::replace(&mut next_entries[earliest], next) {
-            handle(entry)?;
-        }
+/// Passes the lines of complete logs to `handle`, in the order of their timestamps.
+async fn merge(sources: &mut [LogSource<'_>], mut handle: impl FnMut(Vec<Line>) -> Result<()>) -> Result<()> {
+    let mut merge = Merge::new(sources.len());
+    // All streams are opened at once, to save round trips.
+    for first_lines in try_join_all(sources.iter_mut().map(LogSource::next)).await? {
+        handle(merge.advance(first_lines))?;
+    }
+    while let Some(index) = merge.find_next_log() {
+        handle(merge.advance(sources[index].next().await?))?;
     }
     Ok(())
 }
@@ -231,55 +229,71 @@ struct Printer {
 }
 
 impl Printer {
-    fn print(&mut self, entry: &LogEntry) -> Result<()> {
-        if entry.is_message() {
-            let message = clean_output_line(&String::from_utf8_lossy(&entry.line));
-            if entry.unreadable && entry.nothing_read {
-                // Each log has had a message of its own, and the command's result sums them up.
-            } else if entry.unreadable || entry.missing_nodes.is_empty() {
-                writeln!(stderr(), "wharf: {}: {message}", entry.task)?;
-            } else if self.printed_gaps.insert(message.clone()) {
-                writeln!(stderr(), "wharf: {message}")?;
-            }
-            return Ok(());
-        }
-        self.has_lines = true;
-        let mut line =
-            if self.has_prefix { format_prefix(&entry.task, self.coloured) } else { String::new() };
-        if self.timestamps {
-            line.push_str(&time::format_log_timestamp(entry.at));
-            line.push(' ');
-        }
-        let mut line = line.into_bytes();
-        line.extend_from_slice(&entry.line);
-        line.push(b'\n');
+    /// Prints lines with few writes. It holds none back, because the next ones may come much later.
+    fn print(&mut self, lines: &[Line]) -> Result<()> {
         // Like docker compose, print both output streams of a container to standard output, for filters such
         // as grep.
-        Ok(stdout().lock().write_all(&line)?)
+        let mut output = BufWriter::with_capacity(BUFFER_SIZE, stdout().lock());
+        for line in lines {
+            if line.origin.is_message() {
+                // A message keeps its place among the lines.
+                output.flush()?;
+                self.print_message(line)?;
+                continue;
+            }
+            self.has_lines = true;
+            if self.has_prefix {
+                write_prefix(&mut output, &line.origin.task, self.coloured)?;
+            }
+            if self.timestamps {
+                output.write_all(time::format_log_timestamp(line.at).as_bytes())?;
+                output.write_all(b" ")?;
+            }
+            output.write_all(&line.text)?;
+            output.write_all(b"\n")?;
+        }
+        Ok(output.flush()?)
+    }
+
+    fn print_message(&mut self, line: &Line) -> io::Result<()> {
+        let message = clean_output_line(&String::from_utf8_lossy(&line.text));
+        let note = &line.origin;
+        if note.unreadable && note.nothing_read {
+            // Each log has had a message of its own, and the command's result sums them up.
+        } else if note.unreadable || note.missing_nodes.is_empty() {
+            writeln!(stderr(), "wharf: {}: {message}", note.task)?;
+        } else if self.printed_gaps.insert(message.clone()) {
+            writeln!(stderr(), "wharf: {message}")?;
+        }
+        Ok(())
     }
 }
 
-/// Returns the prefix with the task's name. The colour depends only on the name.
-fn format_prefix(task: &str, coloured: bool) -> String {
+/// Writes the prefix with the task's name. The colour depends only on the name.
+fn write_prefix(output: &mut impl Write, task: &str, coloured: bool) -> io::Result<()> {
     if !coloured {
-        return format!("{task} | ");
+        output.write_all(task.as_bytes())?;
+        return output.write_all(b" | ");
     }
     let sum = task.bytes().fold(0u32, |sum, byte| sum.wrapping_mul(31).wrapping_add(u32::from(byte)));
     // The terminal codes 31 to 36 are the colours from red to cyan.
-    format!("\x1b[{}m{task}\x1b[0m | ", 31 + sum % 6)
+    write!(output, "\x1b[{}m{task}\x1b[0m | ", 31 + sum % 6)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use wharf_proto::v1::LogEntry;
 
     #[test]
     fn the_last_lines_are_those_of_a_slot() {
-        let entry = |task: &str, id: &str, line: &str| LogEntry {
-            task: task.to_owned(),
-            task_id: id.to_owned(),
-            line: line.as_bytes().to_vec().into(),
-            ..LogEntry::default()
+        let entry = |task: &str, id: &str, line: &str| {
+            Line::from(LogEntry {
+                task: task.to_owned(),
+                task_id: id.to_owned(),
+                line: line.as_bytes().to_vec().into(),
+                ..LogEntry::default()
+            })
         };
         // The first task of slot 1 has failed.
         let entries = vec![
@@ -290,7 +304,7 @@ mod tests {
         ];
         let last = |tail| -> Vec<String> {
             let kept = keep_last_lines(entries.clone(), tail);
-            kept.iter().map(|entry| String::from_utf8_lossy(&entry.line).into_owned()).collect()
+            kept.iter().map(|line| String::from_utf8_lossy(&line.text).into_owned()).collect()
         };
         assert_eq!(last(1), ["other", "three"]);
         assert_eq!(last(2), ["two", "other", "three"]);

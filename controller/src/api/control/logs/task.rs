@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
 use tonic::Status;
 
-use super::Client;
+use super::{Client, send_note};
 use crate::{
     base::{
         clock,
@@ -20,7 +20,7 @@ use crate::{
 use wharf_model::ids::{NodeId, TaskId};
 use wharf_proto::v1::{LogEntry, LogsRequest, StreamData, TaskLogs, open_stream::What, stream_data::Data};
 use wharf_proto::{
-    logs::{LogPosition, Regex},
+    logs::{LogPosition, Regex, TaskOrigins, unpack_lines},
     missing_nodes::explain_missing_nodes,
 };
 
@@ -67,6 +67,17 @@ struct Progress {
     was_opened: bool,
     /// True from the note about a missing node until the note about its return.
     is_node_missing: bool,
+}
+
+impl Progress {
+    /// Moves past a line of the stream that `request` has opened. Returns `false` if it was sent before.
+    fn advance(&mut self, at: u64, request: &LogsRequest) -> bool {
+        if let Some(position) = &mut self.position {
+            return position.advance(at);
+        }
+        self.position = Some(LogPosition::after_first(at, request));
+        true
+    }
 }
 
 impl TaskLog {
@@ -216,7 +227,12 @@ impl TaskLog {
             let collect = || self.core.vault.collect_secrets(&state, self.task, stack);
             (request.masks_secrets.then(collect), state.node_name(node))
         };
-        let mut options = LogsRequest { target: self.name.clone(), last_matches: None, ..request.clone() };
+        let mut options = LogsRequest {
+            target: self.name.clone(),
+            last_matches: None,
+            accepts_batches: true,
+            ..request.clone()
+        };
         if self.pattern.is_some() {
             options.last_matches = options.tail.take();
         }
@@ -230,9 +246,15 @@ impl TaskLog {
         progress.was_opened = true;
         if std::mem::take(&mut progress.is_node_missing) {
             let text = format!("node {node_name} answers again, so the log continues");
-            // Fails only if the client has disconnected.
-            let _ = client.send(Ok(note(&self.name, &node_name, &text))).await;
+            send_note(client, note(&self.name, &node_name, &text)).await;
         }
+        let origins = TaskOrigins::new(&LogEntry {
+            task: self.name.clone(),
+            task_id: self.task.to_string(),
+            node: node_name,
+            is_match: self.pattern.is_some(),
+            ..LogEntry::default()
+        });
         loop {
             // The stream breaks only together with the agent's connection.
             let message = stream.inbound.message().await.map_err(|_| Interruption::NodeMissing(node))?;
@@ -245,33 +267,25 @@ impl TaskLog {
                 Some(_) => continue,
                 None => return Ok(()),
             };
+            let mut lines = unpack_lines(entry);
             // An agent that cannot search sends all lines.
-            if self.pattern.as_ref().is_some_and(|pattern| !pattern.is_match(&entry.line)) {
-                continue;
+            if let Some(pattern) = &self.pattern {
+                lines.retain(|line| pattern.is_match(&line.text));
             }
+            // Nothing waits between counting the lines and sending them, so a cancellation loses none.
             let Ok(permit) = client.reserve().await else { return Ok(()) };
-            if let Some(position) = &mut progress.position {
-                if !position.advance(entry.at) {
-                    continue;
+            lines.retain(|line| progress.advance(line.at, &request));
+            for line in &mut lines {
+                // The agent does not decide in whose name a line appears.
+                line.origin = origins.select(&line.origin.stream);
+                if let Some(secrets) = &secrets {
+                    let masked = secrets.mask(&String::from_utf8_lossy(&line.text));
+                    line.text = masked.into();
                 }
-            } else {
-                progress.position = Some(LogPosition::after_first(entry.at, &request));
             }
-            let line = match &secrets {
-                Some(secrets) => secrets.mask(&String::from_utf8_lossy(&entry.line)).into(),
-                None => entry.line,
-            };
-            permit.send(Ok(LogEntry {
-                task: self.name.clone(),
-                task_id: self.task.to_string(),
-                node: node_name.clone(),
-                stream: entry.stream,
-                at: entry.at,
-                line,
-                partial: entry.partial,
-                is_match: self.pattern.is_some(),
-                ..LogEntry::default()
-            }));
+            if !lines.is_empty() {
+                permit.send(lines);
+            }
         }
     }
 
@@ -291,8 +305,7 @@ impl TaskLog {
         };
         let note = note(&self.name, &node_name, &format!("cannot read the log: {reason}"));
         let task_id = self.task.to_string();
-        // Fails only if the client has disconnected.
-        let _ = client.send(Ok(LogEntry { unreadable: true, missing_nodes, task_id, ..note })).await;
+        send_note(client, LogEntry { unreadable: true, missing_nodes, task_id, ..note }).await;
     }
 }
 

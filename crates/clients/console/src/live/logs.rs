@@ -10,7 +10,7 @@ use futures::{Stream, StreamExt, future::try_join_all, stream};
 use jiff::Timestamp;
 use maud::{Markup, html};
 use tonic::{Code, Status, Streaming};
-use wharf_proto::logs::{LogProgress, Regex, SearchError, escape};
+use wharf_proto::logs::{Line, LogProgress, Merge, Regex, SearchError, escape};
 use wharf_proto::v1::{
     GetRequest, Kind, LogEntry, LogsRequest, RemovedLogsRequest, Service,
     history_api_client::HistoryApiClient,
@@ -156,8 +156,8 @@ fn refuse_search(error: &SearchError) -> Status {
     Status::failed_precondition(error.to_string())
 }
 
-fn read_plain(entry: &LogEntry) -> String {
-    make_plain(&String::from_utf8_lossy(&entry.line))
+fn read_plain(line: &Line) -> String {
+    make_plain(&String::from_utf8_lossy(&line.text))
 }
 
 /// Returns the removed services whose logs nodes still have, the latest first. Names in `existing` are
@@ -251,20 +251,21 @@ impl Relay<'_> {
             entries.push(stream::repeat(index).zip(log));
         }
         // The newest lines that are not sent yet, sorted by time.
-        let mut lines = VecDeque::<LogEntry>::new();
+        let mut lines = VecDeque::<Line>::new();
         let mut sends = tokio::time::interval(SEND_INTERVAL);
         sends.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let result = loop {
             tokio::select! {
                 next = entries.next() => match next {
                     Some((source, Ok(entry))) => {
-                        let accepted = self.sources[source].accept(&entry);
-                        let is_new = accepted.map_err(|error| refuse_search(&error))?;
-                        if is_new && (shows_messages || !entry.is_message()) {
-                            self.has_lines |= !entry.is_message();
-                            lines.insert(lines.partition_point(|known| known.at <= entry.at), entry);
-                            lines.drain(..lines.len().saturating_sub(MAX_LINES));
+                        let accepted = self.sources[source].accept(entry);
+                        for line in accepted.map_err(|error| refuse_search(&error))? {
+                            if shows_messages || !line.origin.is_message() {
+                                self.has_lines |= !line.origin.is_message();
+                                lines.insert(lines.partition_point(|known| known.at <= line.at), line);
+                            }
                         }
+                        lines.drain(..lines.len().saturating_sub(MAX_LINES));
                     }
                     Some((_, Err(status))) => break Err(status),
                     None => break Ok(()),
@@ -277,11 +278,11 @@ impl Relay<'_> {
     }
 
     /// Empties `lines`, and sends them as an element whose content the browser appends to its log.
-    async fn send_batch(&mut self, lines: &mut VecDeque<LogEntry>) {
+    async fn send_batch(&mut self, lines: &mut VecDeque<Line>) {
         let state = if self.has_lines { self.next_state.take() } else { None };
         let batch = html! {
             div #lines data-append {
-                @for entry in lines.drain(..) { (render_line(&entry, self.pattern.as_ref())) }
+                @for line in lines.drain(..) { (render_line(&line, self.pattern.as_ref())) }
             }
             @if let Some(state) = state { (render_state(state)) }
         };
@@ -290,9 +291,8 @@ impl Relay<'_> {
 }
 
 /// Renders a line, shortened to `MAX_LINE_LENGTH` characters that include the first match, which it marks.
-/// The time in `entry` is in nanoseconds.
-fn render_line(entry: &LogEntry, pattern: Option<&Regex>) -> Markup {
-    let text = read_plain(entry);
+fn render_line(line: &Line, pattern: Option<&Regex>) -> Markup {
+    let text = read_plain(line);
     let found = pattern.and_then(|pattern| pattern.find(text.as_bytes())).map(|found| found.range());
     let find_end = |start: usize| {
         text[start..].char_indices().nth(MAX_LINE_LENGTH).map_or(text.len(), |(length, _)| start + length)
@@ -306,14 +306,14 @@ fn render_line(entry: &LogEntry, pattern: Option<&Regex>) -> Markup {
     let end = find_end(start);
     let marked = found.map_or(end..end, |found| found.start..found.end.min(end));
     // The name of the task selects one of the five colour classes c10 to c14.
-    let colour = 10 + entry.task.bytes().map(usize::from).sum::<usize>() % 5;
+    let colour = 10 + line.origin.task.bytes().map(usize::from).sum::<usize>() % 5;
     html! {
-        div data-at=(entry.at / 1000) class=[entry.is_message().then_some("c11")] {
-            (render_time(entry.at / 1_000_000, "clock")) " " b class={ "c" (colour) } { (entry.task) } " "
+        div data-at=(line.at / 1000) class=[line.origin.is_message().then_some("c11")] {
+            (render_time(line.at / 1_000_000, "clock")) " " b class={ "c" (colour) } { (line.origin.task) } " "
             // Colours are kept only for a complete line without a search, because a match is easier to see
             // without them.
             @if pattern.is_none() && end == text.len() {
-                span { (render_coloured(&String::from_utf8_lossy(&entry.line))) }
+                span { (render_coloured(&String::from_utf8_lossy(&line.text))) }
             } @else {
                 span {
                     @if start > 0 { "…" }
@@ -327,11 +327,48 @@ fn render_line(entry: &LogEntry, pattern: Option<&Regex>) -> Markup {
     }
 }
 
-/// Log stream whose next entry has already been read, so that its time can be compared.
-struct PeekedStream {
-    next: LogEntry,
-    rest: Streaming<LogEntry>,
-    progress: LogProgress,
+/// Logs that are merged into one file.
+struct Download {
+    sources: Vec<LogProgress>,
+    streams: Vec<Streaming<LogEntry>>,
+    merge: Merge,
+}
+
+impl Download {
+    /// Returns the next part of the file, or `None` at its end.
+    async fn read(&mut self) -> Result<Option<Bytes>> {
+        while let Some(index) = self.merge.find_next_log() {
+            let entry = self.streams[index].message().await?;
+            let accepted = entry.map(|entry| self.sources[index].accept(entry)).transpose();
+            let lines = self.merge.advance(accepted.map_err(|error| refuse_search(&error))?);
+            if !lines.is_empty() {
+                return Ok(Some(format_lines(&lines).into()));
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// Returns lines as plain text, each with its time and task.
+fn format_lines(lines: &[Line]) -> Vec<u8> {
+    let mut text = Vec::new();
+    // Formatting a time costs more than the rest of a line, so it is done once for each millisecond.
+    for lines in lines.chunk_by(|left, right| left.at / 1_000_000 == right.at / 1_000_000) {
+        let time = format!("{:.3} ", Timestamp::from_nanosecond(lines[0].at.into()).unwrap_or_default());
+        for line in lines {
+            text.extend_from_slice(time.as_bytes());
+            text.extend_from_slice(line.origin.task.as_bytes());
+            text.push(b' ');
+            // Most lines have nothing to remove.
+            if line.text.iter().all(|byte| matches!(byte, b' '..=b'~')) {
+                text.extend_from_slice(&line.text);
+            } else {
+                text.extend_from_slice(read_plain(line).as_bytes());
+            }
+            text.push(b'\n');
+        }
+    }
+    text
 }
 
 /// Returns all lines that match as text, sorted by their times.
@@ -340,27 +377,12 @@ pub(crate) async fn read_as_text(
     query: LogQuery,
 ) -> Result<impl Stream<Item = Result<Bytes>> + use<>> {
     query.check()?;
-    let mut requests = query.prepare(visitor, /* tail */ None).await?;
-    let streams = open(visitor, &mut requests, /* follow */ false).await?;
-    // Each stream is sorted, so they are merged by always taking the oldest of their next entries.
-    let mut sources = Vec::new();
-    for (progress, mut rest) in requests.into_iter().zip(streams) {
-        if let Some(next) = rest.message().await? {
-            sources.push(PeekedStream { next, rest, progress });
-        }
-    }
-    Ok(stream::try_unfold(sources, |mut sources| async move {
-        let Some(oldest) = (0..sources.len()).min_by_key(|index| sources[*index].next.sort_key()) else {
-            return Ok(None);
-        };
-        let source = &mut sources[oldest];
-        source.progress.accept(&source.next).map_err(|error| refuse_search(&error))?;
-        let entry = match source.rest.message().await? {
-            Some(following) => std::mem::replace(&mut source.next, following),
-            None => sources.swap_remove(oldest).next,
-        };
-        let time = Timestamp::from_nanosecond(entry.at.into()).unwrap_or_default();
-        Ok(Some((Bytes::from(format!("{time:.3} {} {}\n", entry.task, read_plain(&entry))), sources)))
+    let mut sources = query.prepare(visitor, /* tail */ None).await?;
+    let streams = open(visitor, &mut sources, /* follow */ false).await?;
+    let download = Download { merge: Merge::new(streams.len()), sources, streams };
+    Ok(stream::try_unfold(download, |mut download| async move {
+        let part = download.read().await?;
+        Ok(part.map(|part| (part, download)))
     }))
 }
 
@@ -376,13 +398,23 @@ mod tests {
     fn a_line_stays_text_and_its_match_is_marked() {
         let pattern = check("search=%3CB%3E%C3%A9").unwrap();
         let render = |line: String| {
-            render_line(&LogEntry { line: line.into(), ..LogEntry::default() }, pattern.as_ref())
-                .into_string()
+            render_line(&Line { text: line.into(), ..Line::default() }, pattern.as_ref()).into_string()
         };
         let html = render("\x1b[1;31mİ <b>é\x1b[0m\x1b[\r".to_owned());
         assert!(html.contains("<span>İ <mark>&lt;b&gt;é</mark></span>"), "{html}");
         let html = render(format!("{}<b>É end", "ü".repeat(5000)));
         assert!(html.contains("<span>…ü") && html.contains("ü<mark>&lt;b&gt;É</mark> end</span>"), "{html}");
+    }
+
+    #[test]
+    fn a_download_has_plain_lines_with_their_times() {
+        let line = |at, text: &'static str| {
+            Line::from(LogEntry { task: "a/b.1".to_owned(), at, line: text.into(), ..LogEntry::default() })
+        };
+        let lines = [line(1_000_000, "one"), line(1_999_999, "\x1b[31mtwo\x07"), line(2_000_000, "é")];
+        let expected = "1970-01-01T00:00:00.001Z a/b.1 one\n1970-01-01T00:00:00.001Z a/b.1 two\n\
+                        1970-01-01T00:00:00.002Z a/b.1 é\n";
+        assert_eq!(String::from_utf8(format_lines(&lines)).unwrap(), expected);
     }
 
     #[test]

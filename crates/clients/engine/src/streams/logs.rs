@@ -5,10 +5,8 @@ use std::io;
 
 use axum::{body::Body, response::Response};
 use bytes::{Bytes, BytesMut};
-use futures::{
-    StreamExt,
-    stream::{self, BoxStream},
-};
+use futures::{StreamExt, TryStreamExt, future, stream::BoxStream};
+use wharf_proto::logs::{Line, unpack_lines};
 use wharf_proto::v1::{LogEntry, LogsRequest};
 
 use super::{
@@ -21,9 +19,6 @@ use crate::{
     error::{ApiError, reject_if},
     reply, times,
 };
-
-/// Largest number of lines that are sent together.
-const BATCH_SIZE: usize = 256;
 
 /// Log in the form that a client requests.
 pub(crate) type Log = BoxStream<'static, io::Result<Bytes>>;
@@ -87,23 +82,18 @@ pub(crate) async fn read_logs(
         // the exact limits.
         since: options.since / MILLI,
         until: options.until.div_ceil(MILLI),
+        accepts_batches: true,
         ..LogsRequest::default()
     };
     let entries = engine.api().logs(request).await?.into_inner();
     let writer = LineWriter { options, multiplexed, details };
-    let chunks = entries.ready_chunks(BATCH_SIZE).flat_map(move |batch| {
+    let chunks = entries.map_err(io::Error::other).try_filter_map(move |entry| {
         let mut output = BytesMut::new();
-        let mut failure = None;
-        for entry in batch {
-            match entry {
-                Ok(entry) => writer.write(&entry, &mut output),
-                Err(status) => failure = Some(Err(io::Error::other(status))),
-            }
+        for line in unpack_lines(entry) {
+            writer.write(&line, &mut output);
         }
-        // The lines of the batch are sent before its error. An empty chunk is left out, because it would end
-        // the body.
-        let lines = (!output.is_empty()).then(|| Ok(output.freeze()));
-        stream::iter(lines.into_iter().chain(failure))
+        // An empty chunk is left out, because it would end the body.
+        future::ok((!output.is_empty()).then(|| output.freeze()))
     });
     Ok(chunks.boxed())
 }
@@ -130,30 +120,30 @@ struct LineWriter<F> {
 impl<F: Fn(&LogEntry) -> String> LineWriter<F> {
     /// Writes a line, or a part of a very long one. As in Docker, each part has the prefixes, which clients
     /// require in every chunk.
-    fn write(&self, entry: &LogEntry, output: &mut BytesMut) {
+    fn write(&self, line: &Line, output: &mut BytesMut) {
         let options = &self.options;
-        let (source, is_selected) = match entry.stream.as_str() {
+        let (source, is_selected) = match line.origin.stream.as_str() {
             "stdout" => (StdStream::Stdout, options.stdout),
             "stderr" => (StdStream::Stderr, options.stderr),
-            _ if entry.unreadable => return self.write_gap(entry, output),
+            _ if line.origin.unreadable => return self.write_gap(line, output),
             // The cluster's other notes about the log are shown only by `wharf logs`.
             _ => return,
         };
-        let is_too_late = options.until > 0 && entry.at > options.until;
-        if !is_selected || entry.at < options.since || is_too_late {
+        let is_too_late = options.until > 0 && line.at > options.until;
+        if !is_selected || line.at < options.since || is_too_late {
             return;
         }
         let mut prefix = String::new();
         if options.timestamps {
-            prefix.push_str(&times::rfc3339_nanos(entry.at));
+            prefix.push_str(&times::rfc3339_nanos(line.at));
             prefix.push(' ');
         }
         if options.details {
-            prefix.push_str(&(self.details)(entry));
+            prefix.push_str(&(self.details)(&line.origin));
             prefix.push(' ');
         }
-        let end: &[u8] = if entry.partial { b"" } else { b"\n" };
-        let parts: [&[u8]; 3] = [prefix.as_bytes(), &entry.line, end];
+        let end: &[u8] = if line.partial { b"" } else { b"\n" };
+        let parts: [&[u8]; 3] = [prefix.as_bytes(), &line.text, end];
         if self.multiplexed {
             put_header(output, source, parts.iter().map(|part| part.len()).sum());
         }
@@ -164,11 +154,11 @@ impl<F: Fn(&LogEntry) -> String> LineWriter<F> {
 
     /// Writes the note that a log is missing as a line of standard error. If all are missing, it writes an
     /// error of the daemon, with which clients fail.
-    fn write_gap(&self, note: &LogEntry, output: &mut BytesMut) {
+    fn write_gap(&self, note: &Line, output: &mut BytesMut) {
         /// Start of the header of such an error.
         const DAEMON_ERROR: [u8; 4] = [3, 0, 0, 0];
-        let text = format!("wharf: {}: {}", note.task, String::from_utf8_lossy(&note.line));
-        if note.nothing_read && self.multiplexed {
+        let text = format!("wharf: {}: {}", note.origin.task, String::from_utf8_lossy(&note.text));
+        if note.origin.nothing_read && self.multiplexed {
             output.extend_from_slice(&DAEMON_ERROR);
             output.extend_from_slice(&u32::try_from(text.len()).unwrap_or(u32::MAX).to_be_bytes());
             output.extend_from_slice(text.as_bytes());
@@ -176,8 +166,9 @@ impl<F: Fn(&LogEntry) -> String> LineWriter<F> {
         }
         // The note concerns the requested period, even if that has ended.
         let at = if self.options.until > 0 { note.at.min(self.options.until) } else { note.at };
-        let line = LogEntry { stream: "stderr".to_owned(), at, line: text.into(), ..note.clone() };
-        self.write(&line, output);
+        let line =
+            LogEntry { stream: "stderr".to_owned(), at, line: text.into(), ..LogEntry::clone(&note.origin) };
+        self.write(&Line::from(line), output);
     }
 }
 
@@ -185,12 +176,12 @@ impl<F: Fn(&LogEntry) -> String> LineWriter<F> {
 mod tests {
     use super::*;
 
-    fn entry(stream: &str, at: u64, line: &'static str, partial: bool) -> LogEntry {
+    fn entry(stream: &str, at: u64, line: &'static str, partial: bool) -> Line {
         let line = Bytes::from_static(line.as_bytes());
-        LogEntry { stream: stream.to_owned(), at, line, partial, ..LogEntry::default() }
+        Line::from(LogEntry { stream: stream.to_owned(), at, line, partial, ..LogEntry::default() })
     }
 
-    fn written(options: LogOptions, multiplexed: bool, entries: &[LogEntry]) -> String {
+    fn written(options: LogOptions, multiplexed: bool, entries: &[Line]) -> String {
         let details = |_: &LogEntry| "a=b".to_owned();
         let writer = LineWriter { options, multiplexed, details };
         let mut output = BytesMut::new();

@@ -11,7 +11,7 @@ use super::local_cursor::LocalCursor;
 use super::{ELSEWHERE_FILE, Entry, JSON_FILE, Prefilter, parse_file_name};
 
 /// Largest number of entries that are read at a time.
-pub(super) const MAX_ENTRIES: usize = 256;
+pub(super) const MAX_ENTRIES: usize = 1024;
 /// Approximate number of bytes that are read at a time.
 pub(super) const MAX_BYTES: usize = 256 << 10;
 /// Approximate number of bytes that a search skips at a time.

@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use tonic::Streaming;
 use wharf_client::retry_delays;
 use wharf_proto::{
-    logs::LogProgress,
+    logs::{Line, LogProgress},
     v1::{LogEntry, LogsRequest},
 };
 
@@ -59,20 +59,20 @@ impl<'a> LogSource<'a> {
         self.stream = None;
     }
 
-    /// Returns the stream of lines, which ends after the first error.
-    pub(super) fn entries(self) -> impl Stream<Item = Result<LogEntry>> + 'a {
+    /// Returns the batches of lines as a stream, which ends after the first error.
+    pub(super) fn into_batches(self) -> impl Stream<Item = Result<Vec<Line>>> + 'a {
         unfold(Some(self), |source| async {
             let mut source = source?;
             match source.next().await {
-                Ok(Some(entry)) => Some((Ok(entry), Some(source))),
+                Ok(Some(lines)) => Some((Ok(lines), Some(source))),
                 Ok(None) => None,
                 Err(failure) => Some((Err(failure), None)),
             }
         })
     }
 
-    /// Returns the next line, or `None` at the end.
-    pub(super) async fn next(&mut self) -> Result<Option<LogEntry>> {
+    /// Returns the next lines, at least one, or `None` at the end.
+    pub(super) async fn next(&mut self) -> Result<Option<Vec<Line>>> {
         loop {
             let Some(stream) = &mut self.stream else {
                 let request = &self.progress.restart(self.follows);
@@ -83,10 +83,14 @@ impl<'a> LogSource<'a> {
             match stream.message().await {
                 Ok(Some(entry)) => {
                     self.delays = retry_delays(RETRY_DELAY);
-                    self.is_incomplete |= entry.unreadable;
-                    self.has_read_nothing |= entry.nothing_read;
-                    if self.progress.accept(&entry).map_err(|error| Failure::failed(error.to_string()))? {
-                        return Ok(Some(entry));
+                    let lines =
+                        self.progress.accept(entry).map_err(|error| Failure::failed(error.to_string()))?;
+                    for line in &lines {
+                        self.is_incomplete |= line.origin.unreadable;
+                        self.has_read_nothing |= line.origin.nothing_read;
+                    }
+                    if !lines.is_empty() {
+                        return Ok(Some(lines));
                     }
                 }
                 Ok(None) => return Ok(None),
