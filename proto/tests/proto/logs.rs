@@ -1,5 +1,5 @@
-//! Batches of log lines, their merge, the continuation of broken streams, and searches at a leader that cannot
-//! search.
+//! Batches of log lines, their merge, the continuation of broken streams, and searches at a leader that
+//! cannot search.
 
 use prost::Message;
 use wharf_proto::{

@@ -309,7 +309,8 @@ fn render_line(line: &Line, pattern: Option<&Regex>) -> Markup {
     let colour = 10 + line.origin.task.bytes().map(usize::from).sum::<usize>() % 5;
     html! {
         div data-at=(line.at / 1000) class=[line.origin.is_message().then_some("c11")] {
-            (render_time(line.at / 1_000_000, "clock")) " " b class={ "c" (colour) } { (line.origin.task) } " "
+            (render_time(line.at / 1_000_000, "clock")) " "
+            b class={ "c" (colour) } { (line.origin.task) } " "
             // Colours are kept only for a complete line without a search, because a match is easier to see
             // without them.
             @if pattern.is_none() && end == text.len() {
