@@ -124,7 +124,7 @@ fn a_stack_restarts_as_one_release_in_the_order_of_its_dependencies() {
         let previous = std::mem::replace(&mut text, cluster.run_line("exec order/db cat /tmp/text"));
         assert_ne!(text, previous, "{line}");
         for service in ["order/api", "order/app"] {
-            assert_eq!(cluster.run_line(&format!("exec {service} cat /seen")), text, "{line}: {service}");
+            cluster.wait_for_output(&format!("exec {service} cat /seen"), &[&text]);
             let tasks = cluster.all_tasks(service);
             assert!(tasks.iter().all(|task| task.state != "failed"), "{line}: {tasks:#?}");
         }

@@ -1,7 +1,7 @@
-//! `wharf stop` and `wharf start` on a real node.
+//! `wharf stop`, `wharf start` and `wharf restart` on a real node.
 
 use crate::routes::start_cluster;
-use wharf_tests::{Cluster, import_busybox, wait_until};
+use wharf_tests::{Cluster, Options, import_busybox, wait_for, wait_until};
 
 const SITE: &str = "https://wiki.test/";
 
@@ -71,4 +71,35 @@ fn a_stopped_stack_keeps_its_files_over_a_reboot_and_shows_a_maintenance_page() 
     let plan = cluster.apply(&stack);
     assert!(plan.lines().any(|line| line.contains("+ start") && line.contains("wiki/app")), "{plan}");
     assert_eq!(cluster.wait_for_route(0, SITE, &["-k"]), "start\n".repeat(3));
+}
+
+#[test]
+fn a_version_that_has_worked_only_has_to_survive_its_start() {
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
+    let image = import_busybox(&cluster, "1");
+    cluster.apply(&format!(
+        r#"name: known
+services:
+  app:
+    image: {image}
+    init: true
+    command: [sh, -c, "test -e /flags/now && exit 7; rm /flags/later && sleep 4 && exit 8; exec sleep 1d"]
+    volumes: ["flags:/flags"]
+    deploy: {{restart_policy: {{condition: any, delay: 200ms}}}}
+volumes:
+  flags:
+"#
+    ));
+
+    // This crash would fail a new version.
+    cluster.run_line("exec known/app touch /flags/later");
+    cluster.run_line("restart known/app");
+    let has_crashed = || cluster.all_tasks("known/app").iter().any(|task| task.state == "failed");
+    wait_for("the later crash", 60, || has_crashed().then_some(()));
+    cluster.wait_for_running("known/app", 1, 60);
+
+    cluster.run_line("exec known/app touch /flags/now");
+    cluster.run_line("stop known");
+    cluster.expect_refusal("start known", "exit code 7");
+    cluster.expect_refusal("restart known/app", "exit code 7");
 }

@@ -15,7 +15,7 @@
 //!   failures
 //! * `rollout`: moves tasks to a new template; `canary`: runs only its first tasks, until it is promoted
 //! * `mode_change`: lets the tasks of the former mode serve, until those of the new mode work
-//! * `verdict`: judges a service in its releases
+//! * `verdict`: judges a service in its releases; `monitoring`: how long its new tasks have to stay up
 //! * `fallback`: starts the previous version in empty slots, while an update is paused or waits
 //! * `last_good`: the version for new and moved replicas, while an update cannot go on
 //! * `scale_down`: chooses the replicas that go; `pairing`: the slots of services that share namespaces
@@ -46,6 +46,7 @@ mod job_rollback;
 mod last_good;
 mod lost_tasks;
 mod mode_change;
+mod monitoring;
 mod node_trouble;
 mod pairing;
 mod queued_job;

@@ -443,8 +443,7 @@ fn complete_repaired_rollout(
     }
 }
 
-/// Completes a rollout whose slots are all updated, once the latest new task has run for the `monitor` time
-/// of the update settings.
+/// Completes a rollout whose slots are all updated, once the latest new task is known to work.
 fn complete_rollout(
     context: &Context<'_>,
     rollout: &Rollout,

@@ -7,6 +7,7 @@
 use super::{
     context::{Context, SlotTasks},
     global, job,
+    monitoring::find_monitor_time,
     node_trouble::has_caused_end,
     reconciliation::ReconciliationBuilder,
     restart::ended_by_itself,
@@ -144,7 +145,7 @@ pub fn find_monitored_task(state: &State, service: &Service) -> Option<(TaskId, 
         task.is_wanted() && task.status.state == TaskState::Running && !has_passed_check(service, task)
     });
     let (running, id) = unproven.filter_map(|task| Some((task.status.running?, task.id))).max()?;
-    let end = running.plus(service.spec.update.monitor);
+    let end = running.plus(find_monitor_time(state, service, &service.spec.update));
     (end > state.now()).then_some((id, end))
 }
 
@@ -190,12 +191,13 @@ fn judge_slots(context: &Context<'_>, trusts_checks: bool) -> Verdict {
     let spec = &service.spec;
     let must_end = is_one_shot(state, service);
     let may_end = must_end || !spec.always_restarts();
+    let monitor = find_monitor_time(state, service, &spec.update);
     let find_proof = |task: &Task| match task.status.state {
         TaskState::Complete if may_end && is_new(context, task) => Some(Timestamp::default()),
         TaskState::Running if !must_end && task.is_wanted() && context.current.contains(task) => {
             let running = task.status.running?;
             let is_proven = trusts_checks && has_passed_check(context.service, task);
-            let end = state.find_monitoring_start(service, running).plus(spec.update.monitor);
+            let end = state.find_monitoring_start(service, running).plus(monitor);
             Some(if is_proven { running } else { end })
         }
         _ => None,

@@ -62,6 +62,7 @@ mod level_six;
 mod levels;
 mod local_ports;
 mod mode_changes;
+mod monitoring;
 mod move_obstacles;
 mod namespaces;
 mod network_connections;

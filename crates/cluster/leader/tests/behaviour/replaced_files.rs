@@ -139,6 +139,8 @@ fn a_content_that_fails_is_rolled_back_by_default() {
     world.request(restart()).unwrap();
     let number = world.state.stack("shop").unwrap().version;
     let version = world.service(APP).template_version;
+    // A restart with the same content would be good by now.
+    world.run_for(3_000);
     for _ in 0..120 {
         for task in world.running(APP).iter().filter(|task| task.template_version == version) {
             let now = world.now;

@@ -15,6 +15,7 @@
 use super::ReconciledSlot;
 use crate::orchestrator::{
     context::{Context, SlotTasks},
+    monitoring::find_monitor_time,
     node_trouble::has_caused_end,
     restart::{SlotResult, ended_by_itself, next_start_time},
 };
@@ -262,8 +263,8 @@ pub(super) fn has_started(context: &Context<'_>, slots: &[ReconciledSlot<'_>]) -
     slots.iter().any(|reconciled| find_rollout_tasks(context, &reconciled.slot).next().is_some())
 }
 
-/// Returns when the latest of the new tasks will have run for the `monitor` time of the update settings, or
-/// `None` if no new task has run.
+/// Returns when the latest of the new tasks will have run long enough to be known to work, or `None` if no
+/// new task has run.
 pub(super) fn find_monitoring_end(context: &Context<'_>, slots: &[ReconciledSlot<'_>]) -> Option<Timestamp> {
     let watch = Watch::new(context);
     let latest_start = slots
@@ -272,7 +273,7 @@ pub(super) fn find_monitoring_end(context: &Context<'_>, slots: &[ReconciledSlot
         .filter(|task| task.is_wanted())
         .filter_map(|task| task.status.running)
         .max()?;
-    let monitor = context.update_config().monitor;
+    let monitor = find_monitor_time(context.state, context.service, context.update_config());
     let started = context.rollout_start(context.service.template_version);
     let end = context.state.find_monitoring_start(context.service, latest_start).plus(monitor);
     // If the leader has changed during the rollout, agents first need time to report the failures that it has
