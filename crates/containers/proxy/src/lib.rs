@@ -6,9 +6,10 @@
 //! * `connection`: accepts connections, and speaks HTTP with clients; `handshakes`: TLS; `certificates`:
 //!   chooses a certificate; `socket`: batches the system calls of all connections
 //! * `request`: handles one request; `routes`: finds its route; `actions`: middlewares
-//! * `upstream`: chooses a task, and forwards the request; `body`: streams bodies; `record`: access log;
-//!   `counts`: counters
+//! * `upstream`: chooses a task, and forwards the request; `body`: streams bodies; `record`: describes the
+//!   ended request; `access_log`: writes these lines; `counts`: counters
 
+mod access_log;
 mod actions;
 mod body;
 mod certificates;

@@ -15,7 +15,6 @@ use wharf_routes::{
     },
     table::AccessLog,
 };
-use wharf_units::to_utc;
 
 use crate::{
     actions::InFlight,
@@ -26,8 +25,6 @@ use crate::{
     upstream::Server,
 };
 
-/// Largest number of bytes that wait for the disk in one thread. Further lines are dropped.
-const MAX_PENDING_BYTES: usize = 16 << 20;
 /// Largest length of a path in the log.
 const MAX_PATH_LENGTH: usize = 1024;
 const METHODS: [&str; 7] = ["GET", "POST", "HEAD", "PUT", "DELETE", "PATCH", "OPTIONS"];
@@ -136,9 +133,9 @@ impl Record {
         self.protocol == "grpc"
     }
 
-    /// Writes a line of JSON with the names that Traefik's access log has. The query is left out, because it
-    /// may have secrets.
-    fn write_line(
+    /// Completes a line of JSON with the names that Traefik's access log has. The query is left out, because
+    /// it may have secrets.
+    fn complete_line(
         &self,
         line: &mut Vec<u8>,
         duration: Duration,
@@ -154,11 +151,18 @@ impl Record {
             line.extend_from_slice(start.as_bytes());
             serde_json::to_writer(line, &number)
         };
-        let started = to_utc(SystemTime::now() - duration);
-        write!(line, r#"{{"StartUTC":"{started:.3}""#)?;
-        line.extend_from_slice(br#","ClientHost":"#);
-        serde_json::to_writer(&mut *line, &self.address)?;
-        write!(line, r#","RequestProtocol":"{:?}""#, self.version)?;
+        line.extend_from_slice(br#","ClientHost":""#);
+        if self.address == self.client().address {
+            line.extend_from_slice(self.client().address_text.as_bytes());
+        } else {
+            write!(line, "{}", self.address)?;
+        }
+        line.extend_from_slice(match self.version {
+            Version::HTTP_2 => br#"","RequestProtocol":"HTTP/2.0""#,
+            Version::HTTP_10 => br#"","RequestProtocol":"HTTP/1.0""#,
+            // hyper accepts no further version.
+            _ => br#"","RequestProtocol":"HTTP/1.1""#,
+        });
         add_text(line, r#","entryPointName":"#, self.client().slot.entrance.name())?;
         add_text(
             line,
@@ -213,15 +217,13 @@ pub(crate) fn log_refused_connection(
     problem: &str,
 ) {
     let request = format_request_fields(start);
-    let time = to_utc(SystemTime::now());
     let entrance = entrance.name();
     let problem = serde_json::Value::from(problem);
-    let mut log = worker.log.lock();
-    if log.len() < MAX_PENDING_BYTES {
+    if let Some(line) = worker.log.lock().begin_line(SystemTime::now()) {
         // Writing to memory cannot fail.
         let _ = writeln!(
-            log,
-            r#"{{"StartUTC":"{time:.3}","ClientHost":"{address}","entryPointName":"{entrance}"{request},"DownstreamStatus":{status}{PROBLEM_FIELD}{problem}}}"#
+            line,
+            r#","ClientHost":"{address}","entryPointName":"{entrance}"{request},"DownstreamStatus":{status}{PROBLEM_FIELD}{problem}}}"#
         );
     }
 }
@@ -278,9 +280,9 @@ impl Drop for Record {
             || (self.access_log == AccessLog::Problems && self.problem.is_some())
         {
             let mut log = slot.worker.log.lock();
-            if log.len() < MAX_PENDING_BYTES {
+            if let Some(line) = log.begin_line(SystemTime::now() - duration) {
                 // Writing to memory cannot fail.
-                let _ = self.write_line(&mut log, duration, request_bytes, task);
+                let _ = self.complete_line(line, duration, request_bytes, task);
             }
         }
     }

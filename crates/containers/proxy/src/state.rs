@@ -11,6 +11,7 @@ use tokio_rustls::TlsAcceptor;
 use wharf_routes::control::Entrance;
 
 use crate::{
+    access_log::PendingLines,
     certificates::{Certificates, create_acceptor},
     connection::Limits,
     counts::{CountsByRoute, RouteCounts},
@@ -44,8 +45,7 @@ pub(crate) struct Worker {
     pub(crate) runtime: Handle,
     /// Open connections without and with TLS.
     connections: [AtomicU64; 2],
-    /// Lines of the access log that are not written yet.
-    pub(crate) log: Mutex<Vec<u8>>,
+    pub(crate) log: Mutex<PendingLines>,
 }
 
 impl Proxy {

@@ -3,6 +3,7 @@
 use std::{
     fs::{self, File},
     net::Ipv4Addr,
+    time::{Duration, SystemTime},
 };
 
 use serde_json::json;
@@ -24,6 +25,24 @@ fn a_line_has_the_names_of_traefik_and_no_query() {
     });
     expected.as_object().unwrap().iter().for_each(|(name, value)| assert_eq!(&entry[name], value, "{entry}"));
     assert!(!entry.to_string().contains("secret"), "{entry}");
+}
+
+#[test]
+fn each_line_has_the_start_of_its_request_in_milliseconds() {
+    let bench = Bench::start(Scheme::Http, echo);
+    let format = |time: SystemTime| format!("{:.3}", wharf_units::to_utc(time));
+    // The lines are from several seconds, and from both buffers of a thread.
+    for number in 0..5 {
+        let before = format(SystemTime::now() - Duration::from_millis(1));
+        bench.get("/", "");
+        let entry = bench.read_log(number + 1).remove(number);
+        let (start, after) = (entry["StartUTC"].as_str().unwrap(), format(SystemTime::now()));
+        assert!(
+            start.len() == after.len() && (&*before..=&*after).contains(&start),
+            "{before} {start} {after}"
+        );
+        std::thread::sleep(Duration::from_millis(100));
+    }
 }
 
 #[test]
