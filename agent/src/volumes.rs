@@ -13,6 +13,7 @@
 
 pub(crate) mod csi;
 pub mod directory;
+pub(crate) mod flusher;
 pub(crate) mod mirror;
 pub(crate) mod plugins;
 pub(crate) mod points;

@@ -46,6 +46,8 @@ pub(crate) struct Replica {
     open_directory: RefCell<Option<(PathBuf, Arc<OwnedFd>)>>,
     /// False once the file system has said that it has no reflinks of the originals.
     may_clone: bool,
+    /// Memory for the blocks that are being written.
+    buffer: Vec<u8>,
 }
 
 /// Name of a file in an open directory of the copy.
@@ -76,6 +78,7 @@ impl Replica {
             open_file: None,
             open_directory: RefCell::default(),
             may_clone: true,
+            buffer: Vec::new(),
         })
     }
 
@@ -141,6 +144,22 @@ impl Replica {
         Ok(Location { parent: opened, name })
     }
 
+    /// Applies the updates of a message. Adjacent blocks share their system calls.
+    pub(crate) fn send_all(&mut self, updates: &[FileUpdate]) -> io::Result<()> {
+        let are_adjacent = |first: &FileUpdate, next: &FileUpdate| {
+            let end = |block: &FileBlock| block.offset.checked_add(block.data.len() as u64);
+            find_data(first).zip(find_data(next)).is_some_and(|(first, next)| end(first) == Some(next.offset))
+                && first.path == next.path
+        };
+        updates.chunk_by(are_adjacent).try_for_each(|run| match run {
+            [first, _, ..] => {
+                let blocks = Vec::from_iter(run.iter().filter_map(find_data));
+                self.write_blocks(&first.path, &blocks).map_err(|error| add_path(&first.path, &error))
+            }
+            _ => run.iter().try_for_each(|update| self.send(update.clone())),
+        })
+    }
+
     fn apply(&mut self, path: &Bytes, update: Update) -> io::Result<()> {
         match update {
             Update::Remove(_) => self.remove(path),
@@ -156,7 +175,8 @@ impl Replica {
                 self.blocks.entry(path.clone()).or_default().split_off(&size);
                 self.open(path)?.set_len(size)
             }
-            Update::Block(block) => self.write_block(path, &block),
+            Update::Block(block) if block.data.is_empty() => self.make_hole(path, &block),
+            Update::Block(block) => self.write_blocks(path, &[&block]),
             Update::Attributes(attributes) => self.set_attributes(path, &attributes),
         }
     }
@@ -232,24 +252,33 @@ impl Replica {
         Ok(&self.open_file.insert(opened).1)
     }
 
-    /// Writes a block, and records the hash of what was stored. A block without data stands for a hole of
-    /// `block.hole` bytes.
-    fn write_block(&mut self, path: &Bytes, block: &FileBlock) -> io::Result<()> {
-        let file = self.open(path)?;
-        if block.data.is_empty() {
-            fallocate(
-                file,
-                FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE,
-                block.offset,
-                block.hole,
-            )?;
-            self.blocks.entry(path.clone()).or_default().remove(&block.offset);
-            return Ok(());
+    /// A block without data stands for a hole of `block.hole` bytes.
+    fn make_hole(&mut self, path: &Bytes, block: &FileBlock) -> io::Result<()> {
+        let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+        fallocate(self.open(path)?, flags, block.offset, block.hole)?;
+        self.blocks.entry(path.clone()).or_default().remove(&block.offset);
+        Ok(())
+    }
+
+    /// Writes adjacent blocks, and records the hashes of what was stored.
+    fn write_blocks(&mut self, path: &Bytes, blocks: &[&FileBlock]) -> io::Result<()> {
+        let Some(first) = blocks.first() else { return Ok(()) };
+        let mut buffer = std::mem::take(&mut self.buffer);
+        buffer.clear();
+        for block in blocks {
+            buffer.extend_from_slice(&block.data);
         }
-        file.write_all_at(&block.data, block.offset)?;
-        let mut stored = vec![0; block.data.len()];
-        file.read_exact_at(&mut stored, block.offset)?;
-        self.blocks.entry(path.clone()).or_default().insert(block.offset, hash_block(&stored));
+        let file = self.open(path)?;
+        file.write_all_at(&buffer, first.offset)?;
+        file.read_exact_at(&mut buffer, first.offset)?;
+        let hashes = self.blocks.entry(path.clone()).or_default();
+        let mut rest = buffer.as_slice();
+        for block in blocks {
+            let (stored, following) = rest.split_at(block.data.len());
+            hashes.insert(block.offset, hash_block(stored));
+            rest = following;
+        }
+        self.buffer = buffer;
         Ok(())
     }
 
@@ -300,13 +329,7 @@ impl UpdateSink for Replica {
         let update = update.ok_or_else(|| {
             io::Error::other("the other node has sent an unknown change: upgrade this node")
         })?;
-        self.apply(&path, update).map_err(|error| {
-            let path = String::from_utf8_lossy(&path);
-            io::Error::new(
-                error.kind(),
-                format!("cannot write the copy of /{}: {error}", path.escape_debug()),
-            )
-        })
+        self.apply(&path, update).map_err(|error| add_path(&path, &error))
     }
 
     fn clone_data(&mut self, path: &Bytes, original: &File) -> io::Result<bool> {
@@ -317,6 +340,19 @@ impl UpdateSink for Replica {
         self.may_clone = !matches!(cloned, Err(Errno::OPNOTSUPP | Errno::XDEV | Errno::NOTTY));
         Ok(cloned.is_ok())
     }
+}
+
+/// Returns the block of an update, unless it is a hole.
+fn find_data(update: &FileUpdate) -> Option<&FileBlock> {
+    match &update.update {
+        Some(Update::Block(block)) if !block.data.is_empty() => Some(block),
+        _ => None,
+    }
+}
+
+fn add_path(path: &[u8], error: &io::Error) -> io::Error {
+    let path = String::from_utf8_lossy(path);
+    io::Error::new(error.kind(), format!("cannot write the copy of /{}: {error}", path.escape_debug()))
 }
 
 /// Makes `file` a reflink of `original`. If that is not possible, empties it and returns false.

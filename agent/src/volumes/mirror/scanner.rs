@@ -26,6 +26,9 @@ use super::description::{Description, IsKnown, TreeDigest, describe_selected};
 use super::settling::find_reliable_version;
 use super::{UpdateSink, Version};
 
+/// Number of bytes of adjacent blocks that one system call reads.
+const READ_SIZE: u64 = 256 << 10;
+
 /// Returns the disk space of the regular files in a directory, with one system call for each.
 pub(crate) fn measure_files(directory: &Path) -> io::Result<u64> {
     let mut bytes = 0_u64;
@@ -239,12 +242,19 @@ impl ScanRound<'_> {
                 Update::Block(FileBlock { offset, data: Bytes::new(), hole: reader.find_length(offset) }),
             )?;
         }
-        for offset in reader.find_changed(&offsets, &entry.blocks)? {
-            // The block may have changed again, so the hash is computed from the data that is sent.
-            let data = reader.read_block(offset)?;
-            entry.blocks.insert(offset, hash_block(&data));
-            entry.size = entry.size.max(offset + data.len() as u64);
-            self.send(path, Update::Block(FileBlock { offset, data: data.into(), hole: 0 }))?;
+        let changed = reader.find_changed(&offsets, &entry.blocks)?;
+        let are_read_together = |first: &u64, next: &u64| first + block_size == *next && next % READ_SIZE > 0;
+        for run in changed.chunk_by(are_read_together) {
+            // The blocks may have changed again, so the hashes are computed from the data that is sent.
+            let whole = BlockReader { block_size: block_size * run.len() as u64, ..reader };
+            let mut rest = Bytes::from(whole.read_block(run[0])?);
+            for &offset in run {
+                let data =
+                    rest.split_to(usize::try_from(reader.find_length(offset)).map_err(io::Error::other)?);
+                entry.blocks.insert(offset, hash_block(&data));
+                entry.size = entry.size.max(offset + data.len() as u64);
+                self.send(path, Update::Block(FileBlock { offset, data, hole: 0 }))?;
+            }
         }
         // Blocks extend the copy, so this is needed only for a hole at the end.
         if entry.size == size { Ok(()) } else { self.resize(path, size, entry) }

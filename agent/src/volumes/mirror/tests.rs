@@ -167,6 +167,31 @@ fn only_changed_blocks_are_sent_and_holes_stay() {
 }
 
 #[test]
+fn a_message_with_adjacent_blocks_gives_the_same_copy() {
+    struct Message(Vec<FileUpdate>);
+
+    impl UpdateSink for Message {
+        fn send(&mut self, update: FileUpdate) -> io::Result<()> {
+            self.0.push(update);
+            Ok(())
+        }
+    }
+
+    let mut mirror = Mirror::new();
+    let file = File::create(mirror.original.join("table")).unwrap();
+    // Ranges that cross the end of a read, have a hole between them, and end within a block.
+    for ranges in [[(0, 600_000), (1 << 20, 40_001)], [(20_000, 40_000), (250_000, 20_000)]] {
+        for (offset, length) in ranges {
+            file.write_all_at(&Vec::from_iter((0..length).map(|_| fastrand::u8(..))), offset).unwrap();
+        }
+        let mut message = Message(Vec::new());
+        mirror.scanner.scan(&mut message, false).unwrap();
+        mirror.remote.0.send_all(&message.0).unwrap();
+    }
+    mirror.finish("adjacent blocks", |_| {});
+}
+
+#[test]
 fn a_round_sends_nothing_for_unchanged_files_and_finds_a_write_that_keeps_the_time() {
     let mut mirror = Mirror::new();
     fs::create_dir(mirror.original.join("d")).unwrap();

@@ -2,7 +2,6 @@
 //! the previous one, so the programs have to be paused only for the last.
 
 mod files;
-mod flusher;
 mod writer;
 
 use std::cell::RefCell;

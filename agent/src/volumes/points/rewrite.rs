@@ -7,18 +7,24 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::{iter, thread};
 
+use parking_lot::Mutex;
 use rustix::fs::{CWD, renameat, syncfs};
 use tokio_util::sync::CancellationToken;
 use tonic::codegen::Bytes;
 use wharf_proto::v1::file_update::Update;
 use wharf_proto::v1::{FileUpdate, NoArguments};
 
-use super::content::{is_idle, read_blocks, update_copy};
+use super::content::{BLOCK_SIZE, is_idle, read_blocks, update_copy};
 use super::live::{open_below, open_parent, to_path};
 use super::manifest::Entry;
 use crate::volumes::mirror::blocks::BlockHashes;
 use crate::volumes::mirror::{Replica, UpdateSink};
+
+/// Number of small files that a thread takes at once.
+const BATCH_SIZE: usize = 64;
+const MAX_THREADS: usize = 4;
 
 /// File with the content of an entry.
 pub(super) enum Source {
@@ -76,44 +82,61 @@ impl Rewrite {
         cancelled: &CancellationToken,
     ) -> io::Result<()> {
         let mut replica = Replica::create(root.to_owned())?;
-        let send = |replica: &mut Replica, path: &Bytes, update| {
-            if cancelled.is_cancelled() {
-                return Err(io::Error::other("the job was cancelled"));
-            }
-            replica.send(FileUpdate { path: path.clone(), update: Some(update) })
-        };
         // A file moves into the store only with its last link.
         for path in &self.going_links {
-            send(&mut replica, path, Update::Remove(NoArguments {}))?;
+            send(&mut replica, path, Update::Remove(NoArguments {}), cancelled)?;
         }
         let directory = File::open(root)?;
         self.stash(&directory, cancelled)?;
         // Removing comes first, so that a size limit is never exceeded.
         for path in &self.going {
-            send(&mut replica, path, Update::Remove(NoArguments {}))?;
+            send(&mut replica, path, Update::Remove(NoArguments {}), cancelled)?;
         }
-        for Entry { path, file_type, attributes, .. } in entries {
-            if !self.staying.contains(path) && !path.is_empty() {
-                let source = self.sources.get(path);
-                let move_in = |file: &Path| -> io::Result<()> {
-                    let (parent, name) = open_parent(&directory, to_path(path))?;
-                    Ok(renameat(CWD, file, parent, name)?)
-                };
-                // A mount or a quota within the data refuses the move.
-                if !matches!(source, Some(Source::Move(file)) if move_in(file).is_ok()) {
-                    send(&mut replica, path, Update::Create(file_type.clone()))?;
-                    if let Some(Source::Move(file) | Source::Copy(file)) = source {
-                        fill(&mut replica, path, &File::open(file)?, cancelled)?;
-                    }
+        let write = |replica: &mut Replica, entries: &[&Entry]| {
+            entries.iter().try_for_each(|entry| self.write_entry(replica, &directory, entry, cancelled))
+        };
+        let is_small_copy = |entry: &&Entry| {
+            entry.content.as_ref().is_some_and(|content| content.size <= BLOCK_SIZE)
+                && matches!(self.sources.get(&entry.path), Some(Source::Copy(_)))
+        };
+        let (directories, files): (Vec<&Entry>, Vec<&Entry>) =
+            entries.iter().partition(|entry| entry.file_type.mode == libc::S_IFDIR);
+        let (small_copies, others): (Vec<&Entry>, Vec<&Entry>) = files.into_iter().partition(is_small_copy);
+        write(&mut replica, &directories)?;
+        write_in_parallel(root, &small_copies, &write)?;
+        // A hard link needs its first path, and a move takes the source of copies away.
+        write(&mut replica, &others)?;
+        replica.set_directory_times()
+    }
+
+    fn write_entry(
+        &self,
+        replica: &mut Replica,
+        directory: &File,
+        entry: &Entry,
+        cancelled: &CancellationToken,
+    ) -> io::Result<()> {
+        let Entry { path, file_type, attributes, .. } = entry;
+        if !self.staying.contains(path) && !path.is_empty() {
+            let source = self.sources.get(path);
+            let move_in = |file: &Path| -> io::Result<()> {
+                let (parent, name) = open_parent(directory, to_path(path))?;
+                Ok(renameat(CWD, file, parent, name)?)
+            };
+            // A mount or a quota within the data refuses the move.
+            if !matches!(source, Some(Source::Move(file)) if move_in(file).is_ok()) {
+                send(replica, path, Update::Create(file_type.clone()), cancelled)?;
+                if let Some(Source::Move(file) | Source::Copy(file)) = source {
+                    fill(replica, path, &File::open(file)?, cancelled)?;
                 }
             }
-            // The time of a directory changes with its entries.
-            let is_current = self.unchanged.contains(path) && file_type.mode != libc::S_IFDIR;
-            if file_type.same_as.is_empty() && !is_current {
-                send(&mut replica, path, Update::Attributes(attributes.clone()))?;
-            }
         }
-        replica.set_directory_times()
+        // The time of a directory changes with its entries.
+        let is_current = self.unchanged.contains(path) && file_type.mode != libc::S_IFDIR;
+        if file_type.same_as.is_empty() && !is_current {
+            send(replica, path, Update::Attributes(attributes.clone()), cancelled)?;
+        }
+        Ok(())
     }
 
     fn stash(&self, directory: &File, cancelled: &CancellationToken) -> io::Result<()> {
@@ -147,6 +170,46 @@ impl Rewrite {
     }
 }
 
+/// Shares files among several threads, because the processor limits the creation of small ones.
+fn write_in_parallel(
+    root: &Path,
+    entries: &[&Entry],
+    write: &(dyn Fn(&mut Replica, &[&Entry]) -> io::Result<()> + Sync),
+) -> io::Result<()> {
+    let threads = thread::available_parallelism().map_or(1, usize::from).min(MAX_THREADS);
+    let batches = Vec::from_iter(entries.chunks(BATCH_SIZE));
+    let threads = threads.min(batches.len());
+    // Threads wait for each other in one directory, so they get batches that are far apart in the tree.
+    let stride = batches.len().div_ceil(threads.max(1));
+    let queue = Mutex::new((0..stride).flat_map(|first| batches.iter().skip(first).step_by(stride)));
+    let work = || -> io::Result<()> {
+        let mut replica = Replica::create(root.to_owned())?;
+        iter::from_fn(|| queue.lock().next()).try_for_each(|batch| write(&mut replica, batch))
+    };
+    thread::scope(|scope| {
+        let spawn = |_| thread::Builder::new().spawn_scoped(scope, work);
+        let helpers = (1..threads).map(spawn).collect::<io::Result<Vec<_>>>()?;
+        // The calling thread takes batches, too, because `volumes::progress` watches its I/O counters.
+        work()?;
+        for helper in helpers {
+            helper.join().map_err(|_| io::Error::other("a thread panicked"))??;
+        }
+        Ok(())
+    })
+}
+
+fn send(
+    replica: &mut Replica,
+    path: &Bytes,
+    update: Update,
+    cancelled: &CancellationToken,
+) -> io::Result<()> {
+    if cancelled.is_cancelled() {
+        return Err(io::Error::other("the job was cancelled"));
+    }
+    replica.send(FileUpdate { path: path.clone(), update: Some(update) })
+}
+
 /// Gives the empty file at `path` the content of `source`.
 pub(super) fn fill(
     replica: &mut Replica,
@@ -157,9 +220,11 @@ pub(super) fn fill(
     if replica.clone_data(path, source)? {
         return Ok(());
     }
-    let reader = read_blocks(source, source.metadata()?.len(), cancelled);
+    let metadata = source.metadata()?;
+    let reader = read_blocks(source, metadata.len(), cancelled);
     let file = replica.open(path)?;
-    let offsets = reader.list_blocks()?;
+    let is_one_block = (1..=reader.block_size).contains(&reader.size) && metadata.blocks() > 0;
+    let offsets = if is_one_block { vec![0] } else { reader.list_blocks()? };
     // Writing the last block sets the size, unless the file ends with a hole.
     if offsets.last().is_none_or(|last| last + reader.block_size < reader.size) {
         file.set_len(reader.size)?;

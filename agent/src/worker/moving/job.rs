@@ -154,7 +154,9 @@ impl Job {
                 let volumes = self.worker.volumes_dir().to_owned();
                 self.use_parts(move |parts| parts.start_copy(&volumes, bytes)).await?;
             }
-            Some(Step::Updates(updates)) => self.use_parts(|parts| parts.apply_updates(updates)).await?,
+            Some(Step::Updates(updates)) => {
+                self.use_parts(move |parts| parts.apply_updates(&updates)).await?;
+            }
             Some(Step::Sync(_)) => self.sync_part().await?,
             Some(Step::AcceptMove(accept)) => {
                 self.use_parts(move |parts| parts.finish_copy(&accept.digest)).await?;

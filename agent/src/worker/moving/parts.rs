@@ -20,7 +20,7 @@ use wharf_model::ids::TaskId;
 use wharf_proto::v1::{FileUpdates, StreamData, TaskPart, VolumeReply};
 
 use crate::spec::anonymous_volumes_dir;
-use crate::volumes::mirror::{Replica, Scanner, UpdateSink};
+use crate::volumes::mirror::{Replica, Scanner};
 use crate::volumes::room::{check_free_space, make_room_in};
 use crate::worker::Worker;
 use crate::worker::storage::volume_job::files::send_round;
@@ -108,9 +108,9 @@ impl Parts {
         Ok(())
     }
 
-    pub(super) fn apply_updates(&mut self, updates: FileUpdates) -> io::Result<()> {
+    pub(super) fn apply_updates(&mut self, updates: &FileUpdates) -> io::Result<()> {
         let replica = self.replicas.get_mut(&self.selected).ok_or_else(wrong_order_error)?;
-        updates.updates.into_iter().try_for_each(|update| replica.send(update))
+        replica.send_all(&updates.updates)
     }
 
     /// On the new node: completes the copy, and compares it with the digest of the original.

@@ -178,9 +178,9 @@ impl Job {
                 reply = self.run_round(&round, send).await?;
             }
             Step::StartCopy(bytes) => self.use_files(move |files| files.start_copy(bytes)).await?,
-            Step::Updates(updates) => self.use_files(|files| files.apply_updates(updates)).await?,
+            Step::Updates(updates) => self.use_files(move |files| files.apply_updates(&updates)).await?,
             Step::AppendState(data) => self.use_files(move |files| files.append_state(&data)).await?,
-            Step::Sync(_) => self.use_files(|files| files.sync()).await?,
+            Step::Sync(_) => self.use_files(JobFiles::sync).await?,
             Step::AcceptMove(accept) => {
                 self.use_files(move |files| files.accept_move(&accept)).await?;
                 self.worker.refresh_volumes().await;

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use tonic::codegen::Bytes;
 use wharf_image::rootfs::file_copy::FileHandle;
 
-use super::flusher::Flusher;
 use super::precedes;
 use super::writer::Writer;
+use crate::volumes::flusher::Flusher;
 use crate::volumes::mirror::Version;
 use crate::volumes::mirror::blocks::{BlockHashes, hash_block};
 use crate::volumes::mirror::replica::clone_file;

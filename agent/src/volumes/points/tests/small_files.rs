@@ -1,4 +1,4 @@
-//! Points of so many small files that a second thread writes their copies.
+//! Points of so many small files that a second thread writes their copies, also in a return.
 
 use super::faults::{Fault, inject};
 use super::{Disk, Node};
@@ -19,6 +19,7 @@ fn a_later_round_updates_the_copies_of_small_files() {
     let mut draft = node.begin().unwrap();
     draft.run_round(false).unwrap();
     node.tamper("pages/1");
+    node.run("ln pages/0 first; ln pages/99 pages/last");
     node.run("truncate -s 10 pages/2; truncate -s 1M pages/3; rm pages/4");
     draft.run_round(true).unwrap();
     draft.keep("r1").unwrap();

@@ -35,6 +35,7 @@ use super::super::volume_transfer::stream_data;
 use super::stand_in::StandInMount;
 use crate::spec::volume_data_dir;
 use crate::volumes::directory::record_upload;
+use crate::volumes::flusher::Flusher;
 use crate::volumes::mirror::extras::Extras;
 use crate::volumes::mirror::{Replica, Round, Scanner, UpdateSink, measure_files};
 use crate::volumes::points::{Draft, Keeping, Loaded, Receipt, Upload};
@@ -79,6 +80,8 @@ pub(super) struct JobFiles {
     scanner: Option<Scanner>,
     /// Present until the copy is complete.
     replica: Option<Replica>,
+    /// Writes the data of `replica` to the disk while more arrives.
+    flusher: Flusher,
     /// Set if the rounds are those of a backup: size up to which they also copy unchanged files.
     allowance: Option<u64>,
     /// It precedes `copy`, because its mount has to go before that directory.
@@ -104,6 +107,7 @@ impl JobFiles {
         progress: Arc<Progress>,
     ) -> Self {
         JobFiles {
+            flusher: Flusher::new(worker.volumes_dir().to_owned()),
             worker,
             name,
             has_limit,
@@ -266,9 +270,10 @@ impl JobFiles {
         Ok(())
     }
 
-    pub(super) fn apply_updates(&mut self, updates: FileUpdates) -> io::Result<()> {
+    pub(super) fn apply_updates(&mut self, updates: &FileUpdates) -> io::Result<()> {
         let replica = self.replica.as_mut().ok_or_else(no_copy_error)?;
-        updates.updates.into_iter().try_for_each(|update| replica.send(update))
+        replica.send_all(&updates.updates)?;
+        self.flusher.add(updates.encoded_len() as u64)
     }
 
     /// For a backup of the cluster itself: appends a part of its encrypted state to the copy, which has only
@@ -286,12 +291,15 @@ impl JobFiles {
         if self.upload.is_some() { self.finish_view() } else { Ok(()) }
     }
 
-    pub(super) fn sync(&self) -> io::Result<()> {
+    pub(super) fn sync(&mut self) -> io::Result<()> {
+        self.flusher.finish()?;
         self.copy.as_ref().map_or(Ok(()), IncomingVolume::sync)
     }
 
     /// Returns the copy, if it is complete.
     fn take_copy(&mut self) -> io::Result<IncomingVolume> {
+        // The kernel reports an error of the disk only to the first sync.
+        self.flusher.finish()?;
         match self.copy.take() {
             Some(copy) if self.replica.is_none() => Ok(copy),
             _ => Err(no_copy_error()),

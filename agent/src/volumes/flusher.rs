@@ -1,5 +1,5 @@
 //! Lets the disk write large copies while further ones are made. Otherwise it would begin only when the point
-//! is stored, for which the new version waits.
+//! or the moved volume is stored, for which the new tasks wait.
 
 use std::fs::File;
 use std::io;
@@ -13,7 +13,7 @@ const STEP: u64 = 32 << 20;
 /// Thread, with its requests.
 type Running = (SyncSender<()>, JoinHandle<io::Result<()>>);
 
-pub(super) struct Flusher {
+pub(crate) struct Flusher {
     /// Directory on the disk.
     directory: PathBuf,
     /// Bytes since the last request.
@@ -22,12 +22,12 @@ pub(super) struct Flusher {
 }
 
 impl Flusher {
-    pub(super) fn new(directory: PathBuf) -> Self {
+    pub(crate) fn new(directory: PathBuf) -> Self {
         Flusher { directory, bytes: 0, thread: None }
     }
 
     /// Counts bytes that were written. Does not wait for the disk.
-    pub(super) fn add(&mut self, bytes: u64) -> io::Result<()> {
+    pub(crate) fn add(&mut self, bytes: u64) -> io::Result<()> {
         self.bytes += bytes;
         if self.bytes < STEP {
             return Ok(());
@@ -41,7 +41,7 @@ impl Flusher {
 
     /// Waits for the requests, so that they do not prolong a pause. The copies must not be used after an
     /// error.
-    pub(super) fn finish(&mut self) -> io::Result<()> {
+    pub(crate) fn finish(&mut self) -> io::Result<()> {
         let Some((sender, thread)) = self.thread.take() else { return Ok(()) };
         drop(sender);
         thread.join().map_err(|_| io::Error::other("a thread panicked"))?
