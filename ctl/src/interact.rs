@@ -16,6 +16,7 @@ use crate::{
     failure::{Failure, Result, USAGE},
     output::advise_wharf,
 };
+use futures::FutureExt;
 use signals::SignalMode;
 use std::{future::pending, time::Duration};
 use stdio::write_output;
@@ -27,13 +28,15 @@ use tokio::{
 use tonic::Status;
 use wharf_client::{Frames, SEND_QUEUE};
 use wharf_proto::detach_keys::DetachKeys;
-use wharf_proto::interact::{INPUT_WINDOW_SIZE, check_interaction};
+use wharf_proto::interact::{InputCredit, check_interaction};
 use wharf_proto::v1::{
     Begun, ClientFrame, EndOfInput, Ended, Interaction, Leave, client_frame, server_frame::Frame,
 };
 
 /// Longest wait for a command to exit after it has received SIGPIPE because its output is closed.
 const BROKEN_PIPE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Largest number of frames whose output is written together.
+const MAX_OUTPUT_BATCH: usize = 16;
 
 /// Session with a task or its node.
 pub struct Session {
@@ -165,7 +168,7 @@ impl Session {
     /// If the session ends with an error.
     pub async fn print_output(mut self) -> Result<()> {
         // This session sends no input, so nothing waits for the number of consumed bytes.
-        check_exit(&print_frames(&mut self.frames, &watch::Sender::new(0)).await?)
+        check_exit(&print_frames(&mut self.frames, &watch::Sender::new(InputCredit::default())).await?)
     }
 
     /// Forwards input, output and signals until the remote process exits or the user detaches.
@@ -199,12 +202,11 @@ impl Session {
         let caught = signals::catch(signal_mode)?;
         let sender = &self.sender;
         let detach_keys = has_terminal.then_some(options.detach_keys);
-        // Number of input bytes that the remote process has consumed.
-        let (consumed, consumed_input) = watch::channel(0);
+        let (credit_sender, credit) = watch::channel(InputCredit::default());
         // `Some` if the remote process has ended, and `None` if the user has detached.
         let ended = tokio::select! {
-            ended = print_frames(&mut self.frames, &consumed) => ended.map(Some),
-            detached = send_input(sender, options.input, detach_keys, consumed_input) => detached.map(|Detached| None),
+            ended = print_frames(&mut self.frames, &credit_sender) => ended.map(Some),
+            detached = send_input(sender, options.input, detach_keys, credit) => detached.map(|Detached| None),
             // These two only return errors, so there is no success to handle.
             never = terminal::send_size_changes(sender, has_terminal) => match never? {},
             never = signals::forward(caught, sender, signal_mode) => match never? {},
@@ -281,19 +283,26 @@ fn check_exit(ended: &Ended) -> Result<()> {
 /// Result of a function that only returns with an error.
 type Endless = Result<std::convert::Infallible>;
 
-/// Prints output until the session ends. Publishes the number of input bytes that the remote process has
-/// consumed, for [`send_input`].
-async fn print_frames(frames: &mut Frames, consumed: &watch::Sender<u64>) -> Result<Ended> {
+/// Prints output until the session ends. Publishes the credit for [`send_input`].
+async fn print_frames(frames: &mut Frames, credit: &watch::Sender<InputCredit>) -> Result<Ended> {
     loop {
-        match receive(frames).await? {
-            Frame::Output(bytes) => write_output(std::io::stdout(), bytes).await?,
-            Frame::ErrorOutput(bytes) => write_output(std::io::stderr(), bytes).await?,
-            Frame::Note(note) => eprintln!("wharf: {note}"),
-            Frame::Ended(ended) => return Ok(ended),
-            Frame::Taken(total) => {
-                consumed.send_replace(total);
-            }
-            // Frames of other kinds of sessions.
+        let mut next = Some(receive(frames).await);
+        // Output that has arrived already goes to the writing thread together.
+        let mut batch = Vec::new();
+        while let Some(Ok(Frame::Output(bytes))) = next {
+            batch.push(bytes);
+            next = if batch.len() < MAX_OUTPUT_BATCH { receive(frames).now_or_never() } else { None };
+        }
+        if !batch.is_empty() {
+            write_output(std::io::stdout(), batch).await?;
+        }
+        match next.transpose()? {
+            Some(Frame::ErrorOutput(bytes)) => write_output(std::io::stderr(), vec![bytes]).await?,
+            Some(Frame::Note(note)) => eprintln!("wharf: {note}"),
+            Some(Frame::Ended(ended)) => return Ok(ended),
+            Some(Frame::Taken(total)) => credit.send_modify(|credit| credit.taken = total),
+            Some(Frame::InputWindow(size)) => credit.send_modify(|credit| credit.window = size),
+            // No frame, or one of another kind of session.
             _ => {}
         }
     }
@@ -307,7 +316,7 @@ async fn send_input(
     sender: &mpsc::Sender<ClientFrame>,
     input: bool,
     mut detach_keys: Option<DetachKeys>,
-    mut consumed: watch::Receiver<u64>,
+    mut credit: watch::Receiver<InputCredit>,
 ) -> Result<Detached> {
     if input {
         let mut sent = 0;
@@ -319,13 +328,11 @@ async fn send_input(
                 bytes = typed.input.into();
                 is_detached = typed.is_detached;
             }
-            // Flow control: send at most `INPUT_WINDOW_SIZE` bytes more than the remote process has consumed.
+            // Flow control: send at most a window more than the remote process has consumed.
             // Otherwise, signals would wait behind queued input.
             sent += bytes.len() as u64;
             // This only fails without a sender, which exists as long as this function runs.
-            let _ = consumed
-                .wait_for(|consumed| sent.saturating_sub(*consumed) <= INPUT_WINDOW_SIZE as u64)
-                .await;
+            let _ = credit.wait_for(|credit| credit.allows(sent)).await;
             if sender.send(client_frame::Frame::Input(bytes).into()).await.is_err() {
                 // The session has ended, which `print_frames` reports.
                 break;

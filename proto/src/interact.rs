@@ -2,8 +2,10 @@
 //! carry their data. Client frames go to the agent, and server frames come from it.
 
 mod images;
+mod input_credit;
 
 pub use images::find_remote_image;
+pub use input_credit::InputCredit;
 
 use crate::{
     convert::{Invalid, check_labels},
@@ -13,12 +15,10 @@ use crate::{
 };
 use v1::{client_frame, interaction::What, server_frame};
 
-/// Largest amount of data in a frame, in bytes. Senders use at most [`FRAME_DATA_SIZE`].
-const MAX_FRAME_DATA: usize = 64 << 10;
-/// Amount of data that senders put into a frame, in bytes.
-pub const FRAME_DATA_SIZE: usize = 32 << 10;
+/// Largest amount of data in a frame, in bytes.
+pub const FRAME_DATA_SIZE: usize = 64 << 10;
 /// Bytes of input that a client sends to a process before it waits for an acknowledgement, so that input
-/// which waits for the process does not block other frames.
+/// which waits for the process does not block other frames. The agent can enlarge this window.
 pub const INPUT_WINDOW_SIZE: usize = 256 << 10;
 /// The kernel's limit for paths in bytes, including the terminating NUL.
 const MAX_PATH_SIZE: usize = 4096;
@@ -29,7 +29,7 @@ const MAX_HOST_LENGTH: usize = 253;
 /// Largest number of rows or columns of a terminal.
 const MAX_TERMINAL_SIZE: u32 = 65_535;
 
-/// Largest number of streams with bulk data that an agent serves at the same time. `CONNECTION_WINDOW` in
+/// Largest number of streams with bulk data that an agent serves at the same time. `SHARED_WINDOW` in
 /// `wharf-identity` has room for this number.
 pub const MAX_NODE_STREAMS: usize = 512;
 
@@ -67,6 +67,32 @@ pub fn is_lightweight(request: &crate::v1::open_stream::What) -> bool {
                 | Action::Resize(_)
         )
     )
+}
+
+/// Returns whether a request to an agent can carry so much data that it gains from a large window. Logs and
+/// terminals do not count: their streams are many, and mostly idle.
+#[must_use]
+pub fn is_transfer(request: &crate::v1::open_stream::What) -> bool {
+    use crate::v1::{interaction::What as Action, open_stream::What as Stream};
+    let (Stream::Interaction(request) | Stream::LimitedInteraction(request)) = request else {
+        return matches!(
+            request,
+            Stream::VolumeOut(_) | Stream::VolumeIn(_) | Stream::Volume(_) | Stream::TaskMove(_)
+        );
+    };
+    match request.interaction.as_ref().and_then(|interaction| interaction.what.as_ref()) {
+        Some(Action::Exec(command)) => !command.tty,
+        Some(
+            Action::CopyIn(_)
+            | Action::CopyOut(_)
+            | Action::CopyVolume(_)
+            | Action::Connect(_)
+            | Action::Export(_)
+            | Action::Build(_)
+            | Action::Image(_),
+        ) => true,
+        _ => false,
+    }
 }
 
 /// Checks the name of a checkpoint, which becomes the name of a directory. The rule is Docker's.
@@ -294,10 +320,10 @@ pub fn check_server_frame(frame: &v1::ServerFrame) -> Result<(), Invalid> {
 }
 
 fn check_data(field: &str, size: usize) -> Result<(), Invalid> {
-    if size > MAX_FRAME_DATA {
+    if size > FRAME_DATA_SIZE {
         return Err(Invalid::new(
             field,
-            format!("has {size} bytes; a frame may have at most {MAX_FRAME_DATA}"),
+            format!("has {size} bytes; a frame may have at most {FRAME_DATA_SIZE}"),
         ));
     }
     Ok(())

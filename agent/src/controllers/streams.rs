@@ -9,12 +9,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::OptionFuture;
-use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 use tonic::transport::Channel;
 use wharf_build::exec::Builder;
-use wharf_proto::interact::{MAX_NODE_STREAMS, is_lightweight};
+use wharf_identity::MAX_TRANSFERS;
+use wharf_proto::interact::{MAX_NODE_STREAMS, is_lightweight, is_transfer};
 use wharf_proto::v1::agent_api_client::AgentApiClient;
 use wharf_proto::v1::open_stream::What;
 use wharf_proto::v1::stream_data::Data;
@@ -35,6 +36,37 @@ const MAX_QUEUED_MESSAGES: usize = 8;
 /// Number of time series in one message of a usage history. Each series can have 20 kB.
 const SERIES_PER_MESSAGE: usize = 50;
 
+/// Connections to the leader on which streams are opened.
+#[derive(Clone)]
+pub(super) struct StreamClients {
+    /// Connection of the session.
+    pub(super) shared: AgentApiClient<Channel>,
+    /// Connection with large windows, for a few streams with bulk data. Heartbeats never wait behind them.
+    pub(super) transfers: AgentApiClient<Channel>,
+}
+
+/// Open stream to the leader.
+struct Answer {
+    sender: mpsc::Sender<StreamData>,
+    stream: Streaming<StreamData>,
+    /// Place on the connection for transfers, if the stream uses it.
+    place: Option<OwnedSemaphorePermit>,
+}
+
+/// Opens the stream that the controller has requested under this id.
+async fn open_answer(mut client: AgentApiClient<Channel>, id: String) -> Option<Answer> {
+    let (sender, queue) = mpsc::channel(MAX_QUEUED_MESSAGES);
+    // Cannot fail: the receiver still exists.
+    let _ = sender.send(StreamData { data: Some(Data::StreamId(id)) }).await;
+    match client.answer(ReceiverStream::new(queue)).await {
+        Ok(response) => Some(Answer { sender, stream: response.into_inner(), place: None }),
+        Err(status) => {
+            tracing::debug!(reason = status.message(), "the controller does not accept a stream");
+            None
+        }
+    }
+}
+
 /// Opens streams. Cheap to clone.
 #[derive(Clone)]
 pub struct Streams {
@@ -48,6 +80,8 @@ pub struct Streams {
     /// Projects that the node takes over from Docker; `None` if it takes none.
     adoptions: Option<Arc<Adoptions>>,
     open_streams: Arc<Semaphore>,
+    /// Places on the connection for transfers.
+    transfers: Arc<Semaphore>,
 }
 
 impl Streams {
@@ -60,6 +94,7 @@ impl Streams {
             history: None,
             adoptions: None,
             open_streams: Arc::new(Semaphore::new(MAX_NODE_STREAMS)),
+            transfers: Arc::new(Semaphore::new(MAX_TRANSFERS as usize)),
         }
     }
 
@@ -80,22 +115,31 @@ impl Streams {
 
     /// Opens a stream that a controller has requested, and serves it until one side closes it. `node` is the
     /// name of this node.
-    pub fn open(&self, mut client: AgentApiClient<Channel>, node: String, request: OpenStream) {
+    pub(super) fn open(&self, clients: StreamClients, node: String, request: OpenStream) {
         let streams = self.clone();
         tokio::spawn(async move {
             // A request can carry logins to registries. The guard removes them when the stream ends.
             let _logins = streams.worker.registries().add_temporary_logins(request.logins);
-            let (sender, queue) = mpsc::channel(MAX_QUEUED_MESSAGES);
-            let first = StreamData { data: Some(Data::StreamId(request.stream_id)) };
-            // Cannot fail: the receiver still exists.
-            let _ = sender.send(first).await;
-            match client.answer(ReceiverStream::new(queue)).await {
-                Ok(response) => streams.serve(request.what, &node, sender, response.into_inner()).await,
-                Err(status) => {
-                    tracing::debug!(reason = status.message(), "the controller no longer waits for a stream");
-                }
-            }
+            let Some(Answer { sender, stream, place }) =
+                streams.connect(clients, request.stream_id, request.what.as_ref()).await
+            else {
+                return;
+            };
+            streams.serve(request.what, &node, sender, stream).await;
+            drop(place);
         });
+    }
+
+    /// Opens the stream with this id. A transfer uses the session's connection only if the other one is full
+    /// or fails.
+    async fn connect(&self, clients: StreamClients, id: String, request: Option<&What>) -> Option<Answer> {
+        if request.is_some_and(is_transfer)
+            && let Ok(place) = Arc::clone(&self.transfers).try_acquire_owned()
+            && let Some(answer) = open_answer(clients.transfers, id.clone()).await
+        {
+            return Some(Answer { place: Some(place), ..answer });
+        }
+        open_answer(clients.shared, id).await
     }
 
     /// Handles the request for which the controller wanted the stream. `sender` carries the answer, and

@@ -14,6 +14,17 @@ use wharf_proto::{Invalid, interact};
 
 use super::{invalid_request, refusal};
 
+/// Empties a buffer, and returns its bytes for a frame. Bulk data keeps its memory, and only a small chunk is
+/// copied, so that it does not occupy a whole buffer while it waits.
+pub(super) fn take_chunk(buffer: &mut Vec<u8>) -> Bytes {
+    if buffer.len() > interact::FRAME_DATA_SIZE / 2 {
+        return std::mem::replace(buffer, Vec::with_capacity(interact::FRAME_DATA_SIZE)).into();
+    }
+    let chunk = Bytes::copy_from_slice(buffer);
+    buffer.clear();
+    chunk
+}
+
 /// Receives frames from the client.
 pub(super) struct ClientFrames {
     frames: Pin<Box<dyn Stream<Item = ClientFrame> + Send + Sync>>,

@@ -3,22 +3,21 @@
 use std::fs::File;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::Arc;
 use std::time::Duration;
 
 use nix::sched::{CloneFlags, setns};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::{TcpSocket, TcpStream};
+use tokio::sync::oneshot;
 use tonic::Code;
-use tonic::codegen::Bytes;
-use wharf_files::run_blocking;
 use wharf_proto::interact::FRAME_DATA_SIZE;
 use wharf_proto::v1::server_frame::Frame;
 use wharf_proto::v1::{EndOfOutput, Ended, PortConnection, Refusal, client_frame};
 use wharf_runtime::api::RuntimeError;
-use wharf_runtime::namespace_thread::run_on_new_thread;
 
-use super::frames::{ClientFrames, FrameSender};
+use super::frames::{ClientFrames, FrameSender, take_chunk};
 use super::{InteractionResult, TaskHandle, invalid_request, refusal};
 
 /// Longest wait for the task to accept. A connection inside a namespace only waits if the task's backlog is
@@ -27,6 +26,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Largest number of addresses that are tried. A task in the node's network has the addresses of all the
 /// node's links.
 const MAX_ADDRESSES: usize = 16;
+
+/// Function that returns addresses of the network namespace in which it runs.
+type ListAddresses = fn() -> io::Result<Vec<IpAddr>>;
 
 /// Connects to the port, and copies both directions until they have ended.
 pub(super) async fn forward(
@@ -49,27 +51,26 @@ pub(super) async fn forward(
 
 /// Connects to the first address of the task at which a program listens.
 async fn connect(task: &TaskHandle<'_>, port: u16) -> Result<TcpStream, Refusal> {
-    let namespace = open_namespace(task).await?;
-    let name = task.name.clone();
-    // A socket stays in the network namespace in which it was created. So a short-lived thread enters the
-    // task's namespace to create the sockets, and they are connected from here.
-    let sockets = run_blocking(move || {
-        run_on_new_thread(|| create_sockets(&namespace)).map_err(|error| {
-            refusal(Code::Internal, format!("cannot enter the network of task {name}: {error}"))
-        })
-    })
-    .await?;
+    let namespace = Arc::new(open_namespace(task).await?);
     let attempts = async {
-        for (socket, address) in sockets {
-            if let Ok(stream) = socket.connect(SocketAddr::new(address, port)).await {
-                return Some(stream);
+        // Most servers listen on the loopback address. Listing the others takes longer than connecting.
+        let stages: [ListAddresses; 2] = [|| Ok(vec![Ipv4Addr::LOCALHOST.into()]), list_other_addresses];
+        for list_addresses in stages {
+            for (socket, address) in create_sockets(namespace.clone(), list_addresses).await? {
+                if let Ok(stream) = socket.connect(SocketAddr::new(address, port)).await {
+                    return Ok(Some(stream));
+                }
             }
         }
-        None
+        io::Result::Ok(None)
     };
     let cause = match tokio::time::timeout(CONNECT_TIMEOUT, attempts).await {
-        Ok(Some(stream)) => return Ok(stream),
-        Ok(None) => "no program listens there",
+        Ok(Ok(Some(stream))) => return Ok(stream),
+        Ok(Err(error)) => {
+            let message = format!("cannot enter the network of task {}: {error}", task.name);
+            return Err(refusal(Code::Internal, message));
+        }
+        Ok(Ok(None)) => "no program listens there",
         Err(_) => "its program does not accept the connection",
     };
     let name = &task.name;
@@ -96,30 +97,43 @@ pub(super) async fn open_namespace(task: &TaskHandle<'_>) -> Result<File, Refusa
     }
 }
 
-/// Moves this thread into the namespace, and returns a socket for each address there, beginning with the
-/// loopback addresses. Some servers listen only at the address of their host name.
-fn create_sockets(namespace: &File) -> io::Result<Vec<(TcpSocket, IpAddr)>> {
-    setns(namespace, CloneFlags::CLONE_NEWNET)?;
+/// Returns a socket in the namespace for each listed address. A socket stays in the network namespace in
+/// which it was created, so a short-lived thread enters it.
+async fn create_sockets(
+    namespace: Arc<File>,
+    list_addresses: ListAddresses,
+) -> io::Result<Vec<(TcpSocket, IpAddr)>> {
+    let create = move || -> io::Result<Vec<(TcpSocket, IpAddr)>> {
+        setns(&*namespace, CloneFlags::CLONE_NEWNET)?;
+        let mut sockets = Vec::new();
+        for address in list_addresses()? {
+            if address.is_ipv4() {
+                sockets.push((TcpSocket::new_v4()?, address));
+            } else if let Ok(socket) = TcpSocket::new_v6() {
+                // An error is ignored, because the kernel may have no IPv6.
+                sockets.push((socket, address));
+            }
+        }
+        Ok(sockets)
+    };
+    let (sender, sockets) = oneshot::channel();
+    // Sending fails if the client has disconnected.
+    std::thread::Builder::new().name("namespace".into()).spawn(move || drop(sender.send(create())))?;
+    sockets.await.map_err(io::Error::other)?
+}
+
+/// Returns the addresses besides 127.0.0.1. Some servers listen only at the address of their host name.
+fn list_other_addresses() -> io::Result<Vec<IpAddr>> {
     let interface_addresses = nix::ifaddrs::getifaddrs()?.filter_map(|interface| {
         let address = interface.address?;
         let ipv4 = address.as_sockaddr_in().map(|address| IpAddr::from(address.ip()));
         ipv4.or_else(|| address.as_sockaddr_in6().map(|address| address.ip().into()))
     });
-    let loopback = [IpAddr::from(Ipv4Addr::LOCALHOST), Ipv6Addr::LOCALHOST.into()];
     let other_addresses = interface_addresses.filter(|address| !address.is_loopback());
-    let mut sockets = Vec::new();
-    for address in loopback.into_iter().chain(other_addresses).take(MAX_ADDRESSES) {
-        match address {
-            IpAddr::V4(_) => sockets.push((TcpSocket::new_v4()?, address)),
-            IpAddr::V6(_) => {
-                // An error is ignored, because the kernel may have no IPv6.
-                if let Ok(socket) = TcpSocket::new_v6() {
-                    sockets.push((socket, address));
-                }
-            }
-        }
-    }
-    Ok(sockets)
+    Ok(std::iter::once(IpAddr::from(Ipv6Addr::LOCALHOST))
+        .chain(other_addresses)
+        .take(MAX_ADDRESSES)
+        .collect())
 }
 
 async fn copy_input(client: &mut ClientFrames, mut to_task: WriteHalf<'_>) -> Result<(), Refusal> {
@@ -149,14 +163,14 @@ async fn copy_output(
     mut from_task: ReadHalf<'_>,
     sender: &FrameSender,
 ) -> Result<(), Refusal> {
-    let mut buffer = vec![0; FRAME_DATA_SIZE];
+    let mut buffer = Vec::with_capacity(FRAME_DATA_SIZE);
     loop {
-        let count = from_task.read(&mut buffer).await.map_err(|error| {
+        let count = from_task.read_buf(&mut buffer).await.map_err(|error| {
             refusal(Code::Aborted, format!("the connection to task {} has failed: {error}", task.name))
         })?;
         let frame = match count {
             0 => Frame::EndOfOutput(EndOfOutput {}),
-            _ => Frame::Output(Bytes::copy_from_slice(&buffer[..count])),
+            _ => Frame::Output(take_chunk(&mut buffer)),
         };
         if sender.send(frame).await.is_err() || count == 0 {
             return Ok(());

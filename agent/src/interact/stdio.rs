@@ -4,7 +4,8 @@
 //!
 //! * Input uses a sliding window. The client may have `INPUT_WINDOW_SIZE` unacknowledged bytes in flight, and
 //!   the agent acknowledges bytes with `Frame::Taken` once it has written them to the process. Signals and
-//!   resizes therefore arrive even while the process does not read its input.
+//!   resizes therefore arrive even while the process does not read its input. A process that reads much
+//!   input gets a larger window, if `LARGE_WINDOWS` has one left.
 //! * Output is buffered up to `MAX_BUFFERED_BYTES`. Then the agent stops reading, and the process blocks.
 //!
 //! After the process has exited, its remaining output is drained. Its children may keep the pipes open, so
@@ -25,14 +26,22 @@ use wharf_proto::v1::server_frame::Frame;
 use wharf_proto::v1::{self, Refusal, client_frame};
 use wharf_runtime::interactive::{Input, Output, Process, Streams, WindowSize};
 
-use super::frames::{ClientFrames, Disconnected, FrameSender};
+use super::frames::{ClientFrames, Disconnected, FrameSender, take_chunk};
 use super::{invalid_request, refusal};
 
-/// Number of written bytes after which the agent acknowledges the input. It is smaller than the window, so
-/// that the client can keep sending.
+/// Size of an enlarged window in bytes, which keeps a distant line busy.
+const LARGE_WINDOW_SIZE: usize = 8 << 20;
+/// Enlarged windows that all processes of the node share. This bounds the memory for input that waits.
+static LARGE_WINDOWS: Semaphore = Semaphore::const_new(16);
+/// Number of written bytes after which the window is enlarged. It is more than a pipe takes without a reader.
+const BULK_INPUT_BYTES: usize = INPUT_WINDOW_SIZE / 2;
+/// Number of written bytes after which the agent acknowledges the input, if no more input waits. It is
+/// smaller than the first window, so that a client that knows only this window can keep sending.
 const ACKNOWLEDGE_BYTES: usize = INPUT_WINDOW_SIZE / 4;
+/// Number of written bytes after which the agent acknowledges the input in any case.
+const MAX_UNACKNOWLEDGED_BYTES: usize = 512 << 10;
 /// Maximum number of bytes of output that are buffered for the client while the process runs.
-const MAX_BUFFERED_BYTES: usize = 64 << 10;
+const MAX_BUFFERED_BYTES: usize = 2 * FRAME_DATA_SIZE;
 /// Idle timeout for draining: once the process has ended, reading stops if no output is read or sent for this
 /// time. Without a limit, children of the process could keep its output open forever. Output that ends with
 /// the container (`Streams::has_complete_output`) is read completely.
@@ -162,6 +171,7 @@ async fn write_input(
     let mut input = input;
     let mut written = 0;
     let mut acknowledged = 0;
+    let mut large_window = None;
     while let Some(bytes) = chunks.recv().await {
         if let Some(open_input) = &mut input
             && open_input.write_all(&bytes).await.is_err()
@@ -171,12 +181,23 @@ async fn write_input(
         }
         window.add_permits(bytes.len());
         written += bytes.len();
-        if written - acknowledged >= ACKNOWLEDGE_BYTES {
+        if written >= BULK_INPUT_BYTES
+            && large_window.is_none()
+            && let Ok(permit) = LARGE_WINDOWS.try_acquire()
+        {
+            large_window = Some(permit);
+            window.add_permits(LARGE_WINDOW_SIZE - INPUT_WINDOW_SIZE);
+            // A disconnected client is noticed by the caller.
+            let _ = sender.send(Frame::InputWindow(LARGE_WINDOW_SIZE as u64)).await;
+        }
+        let step = if chunks.is_empty() { ACKNOWLEDGE_BYTES } else { MAX_UNACKNOWLEDGED_BYTES };
+        if written - acknowledged >= step {
             acknowledged = written;
             // `Taken` acknowledges input. A disconnected client is noticed by the caller.
             let _ = sender.send(Frame::Taken(written as u64)).await;
         }
     }
+    drop(large_window);
     // A client that disconnects after sending its input waits for this final acknowledgement.
     let _ = sender.send(Frame::Taken(written as u64)).await;
     if ends_terminal_input && let Some(open_input) = &mut input {
@@ -202,7 +223,7 @@ async fn forward_output(
     sender: &FrameSender,
 ) -> Result<(), Disconnected> {
     let Some(mut output) = output else { return Ok(()) };
-    let mut buffer = vec![0; FRAME_DATA_SIZE];
+    let mut buffer = Vec::with_capacity(FRAME_DATA_SIZE);
     // Output that was read but not sent yet, and its total size.
     let mut chunks: VecDeque<Bytes> = VecDeque::new();
     let mut buffered = 0;
@@ -222,9 +243,9 @@ async fn forward_output(
                     permit.send(frame(bytes));
                 }
             }
-            read = output.read(&mut buffer), if may_read => match read {
+            read = output.read_buf(&mut buffer), if may_read => match read {
                 Ok(count) if count > 0 => {
-                    chunks.push_back(Bytes::copy_from_slice(&buffer[..count]));
+                    chunks.push_back(take_chunk(&mut buffer));
                     buffered += count;
                     if has_exited {
                         drained += count;

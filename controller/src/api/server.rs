@@ -6,8 +6,10 @@
 //! ```text
 //! no client certificate        -> gRPC server for anonymous clients (joins, logins)
 //! certificate, Raft protocol   -> gRPC server on the Raft thread
+//! certificate, transfers       -> gRPC server with large windows for few streams
 //! certificate, HTTP/1.1        -> Docker Engine API, if it is enabled
-//! certificate, HTTP/2          -> main gRPC server
+//! user, HTTP/2                 -> gRPC server with large windows
+//! other certificate, HTTP/2    -> main gRPC server
 //! ```
 //!
 //! The Docker Engine API also has listeners of its own. The metrics and the console share another port.
@@ -39,7 +41,8 @@ use crate::{
     features,
 };
 use wharf_identity::{
-    CredentialsCell, Protocols, ServerStream, TlsPorts, anonymous_grpc_server, grpc_server, server_config,
+    ConnectionKind, CredentialsCell, Protocols, ServerStream, TlsIncoming, TlsPorts, anonymous_grpc_server,
+    grpc_server, server_config,
 };
 use wharf_proto::v1::{
     agent_api_server::AgentApiServer, certificate_api_server::CertificateApiServer,
@@ -88,6 +91,7 @@ pub(crate) async fn serve(
     // `split` returns the connections that meet the condition, and the remaining ones.
     let (authenticated, anonymous) = incoming.split(|stream| stream.peer().leaf().is_some());
     let (peers, api_clients) = authenticated.split(ServerStream::is_for_raft);
+    let (transfers, api_clients) = api_clients.split(|stream| stream.kind() == ConnectionKind::Transfers);
     // Clients of gRPC choose HTTP/2 in the handshake. Docker's clients choose HTTP/1.1 or nothing.
     let is_for_docker: fn(&ServerStream) -> bool =
         if docker.uses_grpc_port { |stream| !stream.is_http2() } else { |_| false };
@@ -98,10 +102,20 @@ pub(crate) async fn serve(
     // with the replica at the latest.
     let peers = peers.map(|stream| stream.and_then(ServerStream::move_to_current_runtime));
     core.raft.runtime.spawn(grpc_server().serve_with_incoming_shutdown(gate.clone(), peers, stopped()));
-    let grpc_clients = grpc_clients.map(|stream| stream.map(BatchingStream::new));
-    let main_server = grpc_server().serve_with_incoming_shutdown(gate.clone(), grpc_clients, stopped());
-    let anonymous_server = anonymous_grpc_server().serve_with_incoming_shutdown(gate, anonymous, stopped());
-    let grpc = async { tokio::try_join!(main_server, anonymous_server).context("the server failed") };
+    let (users, members) = grpc_clients.split(|stream| stream.kind() == ConnectionKind::User);
+    let serve_kind = |kind: ConnectionKind, connections: TlsIncoming| {
+        let connections = connections.map(|stream| stream.map(BatchingStream::new));
+        kind.create_server().serve_with_incoming_shutdown(gate.clone(), connections, stopped())
+    };
+    let main_server = serve_kind(ConnectionKind::Shared, members);
+    let user_server = serve_kind(ConnectionKind::User, users);
+    let transfer_server = serve_kind(ConnectionKind::Transfers, transfers);
+    let anonymous_server =
+        anonymous_grpc_server().serve_with_incoming_shutdown(gate.clone(), anonymous, stopped());
+    let grpc = async {
+        tokio::try_join!(main_server, user_server, transfer_server, anonymous_server)
+            .context("the server failed")
+    };
     let endpoint = engine::serve(engine, docker, docker_clients, &credentials, &ports, stopping).err_into();
     let metrics = metrics::serve(collector, console, metrics_port, &ports).err_into();
     tokio::try_join!(grpc, endpoint, metrics)?;

@@ -7,9 +7,12 @@ use tokio::sync::mpsc;
 use tonic::codegen::Bytes;
 use wharf_proto::interact::FRAME_DATA_SIZE;
 
-/// Returns the chunks of standard input until its end. At most one chunk is read ahead.
+/// Largest number of chunks of standard input that are read ahead.
+const MAX_READ_AHEAD: usize = 4;
+
+/// Returns the chunks of standard input until its end.
 pub fn read_stdin() -> mpsc::Receiver<Bytes> {
-    let (sender, receiver) = mpsc::channel(1);
+    let (sender, receiver) = mpsc::channel(MAX_READ_AHEAD);
     std::thread::spawn(move || {
         let mut buffer = vec![0; FRAME_DATA_SIZE];
         let mut stdin = std::io::stdin().lock();
@@ -29,8 +32,9 @@ pub fn read_stdin() -> mpsc::Receiver<Bytes> {
     receiver
 }
 
-/// Writes and flushes all bytes.
-pub(super) async fn write_output(mut output: impl Write + Send + 'static, bytes: Bytes) -> Result<()> {
-    let write = move || output.write_all(&bytes).and_then(|()| output.flush());
+/// Writes and flushes all chunks.
+pub(super) async fn write_output(mut output: impl Write + Send + 'static, chunks: Vec<Bytes>) -> Result<()> {
+    let write =
+        move || chunks.iter().try_for_each(|chunk| output.write_all(chunk)).and_then(|()| output.flush());
     Ok(tokio::task::spawn_blocking(write).await??)
 }

@@ -9,7 +9,7 @@ use nix::{
 };
 use std::{
     fs,
-    io::Read,
+    io::{Read, Seek},
     path::Path,
     process::{Child, Stdio},
 };
@@ -325,6 +325,44 @@ fn a_slow_reader_blocks_the_command_without_using_memory() {
     }
     assert_eq!(total, 268_435_456);
     assert!(client.wait().expect("wait for the client").success());
+    check_output_in_flight(&cluster);
+    check_input_in_flight(&cluster);
+}
+
+/// Checks that a command's output fills the large windows of the client and the controller, and little more.
+fn check_output_in_flight(cluster: &Cluster) {
+    let mut command = cluster.client_command(&["exec", TASK, "dd", "if=/dev/zero", "bs=64k", "count=1717"]);
+    let mut client = command.stdout(Stdio::piped()).spawn().expect("start the client");
+    let find_command = || find_processes("dd if=/dev/zero bs=64k count=1717").first().copied();
+    let pid = wait_for("the command runs", 30, find_command);
+    let count_written = || -> u64 {
+        let counters = fs::read_to_string(format!("/proc/{pid}/io")).expect("the command still runs");
+        let written = counters.lines().find_map(|line| line.strip_prefix("wchar: "));
+        written.expect("the kernel counts writes").parse().expect("the value is a number")
+    };
+    wait_for("both windows are full", 60, || (count_written() >= 15 << 20).then_some(()));
+    assert_eq!(cluster.run_ok(&["exec", TASK, "echo", "here"]), "here\n");
+    assert!(count_written() < 24 << 20, "{} bytes are in flight", count_written());
+    drop(client.stdout.take());
+    client.wait().expect("wait for the client");
+}
+
+/// Checks that a command that has read much input gets a large window, which does not delay signals.
+fn check_input_in_flight(cluster: &Cluster) {
+    let mut input = tempfile::tempfile().expect("create a file");
+    input.set_len(100 << 20).expect("enlarge the file");
+    let script = "head -c 1000000 > /dev/null; exec sleep 7272";
+    let mut command = cluster.client_command(&["exec", "-i", TASK, "sh", "-c", script]);
+    // The copy shares its position, which shows how much the client has read.
+    let copy = input.try_clone().expect("copy the descriptor");
+    let mut client = command.stdin(copy).spawn().expect("start the client");
+    let mut count_read = || input.stream_position().expect("read the position");
+    wait_for("the window is full", 60, || (count_read() >= 8 << 20).then_some(()));
+    wait_for("the command stops reading", 30, || find_processes("sleep 7272").first().copied());
+    signal(&client, Signal::SIGINT);
+    assert_eq!(client.wait().expect("wait for the client").code(), Some(130));
+    let read = count_read();
+    assert!(read < 12 << 20, "{read} bytes were in flight");
 }
 
 #[test]

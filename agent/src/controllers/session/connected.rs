@@ -24,9 +24,10 @@ use wharf_proto::v1::{
 };
 
 use super::commands::end_unauthorized_commands;
-use super::exchange::{Exchange, send};
+use super::exchange::{Exchange, create_client, send};
 use super::next_leader::find_next_leader;
 use super::{Session, SessionError};
+use crate::controllers::streams::StreamClients;
 use crate::worker::{AssignmentChange, Conflicts, TaskDirectories};
 
 /// Interval at which the node's volumes are listed.
@@ -40,7 +41,7 @@ const HEARTBEATS_PER_USAGE: u32 = 4;
 /// A session that the controller has accepted.
 struct ConnectedSession<'a> {
     session: &'a Session,
-    client: AgentApiClient<Channel>,
+    clients: StreamClients,
     /// Address of the controller.
     address: &'a str,
     /// Name of this node in the cluster.
@@ -81,6 +82,7 @@ impl Session {
         process_id: &str,
         was_connected: &mut bool,
     ) -> Result<Infallible, SessionError> {
+        let transfers = create_client(self.dialer.create_transfer_channel(address)?);
         let generation = self.worker.generation();
         let mut description = self.description.clone();
         self.worker.refresh_volumes().await;
@@ -140,7 +142,7 @@ impl Session {
         );
         let connected = ConnectedSession {
             session: self,
-            client,
+            clients: StreamClients { shared: client, transfers },
             address,
             node,
             description,
@@ -371,7 +373,7 @@ impl ConnectedSession<'_> {
             }
             // Controllers cannot connect to agents, so they ask for each stream, such as the logs of a task.
             Message::OpenStream(open) => {
-                self.session.streams.open(self.client.clone(), self.node.clone(), open);
+                self.session.streams.open(self.clients.clone(), self.node.clone(), open);
             }
             Message::Controllers(controllers) if !controllers.addresses.is_empty() => {
                 self.session.dialer.set_addresses(controllers.addresses.clone());

@@ -12,9 +12,11 @@ use tonic::{
 use tower::Service;
 
 /// Bytes that can wait in each direction of the connection.
-const BUFFER_BYTES: usize = 64 << 10;
+const BUFFER_BYTES: usize = 256 << 10;
+/// Largest size of an HTTP/2 frame in bytes. A message with bulk data fits into one.
+const MAX_FRAME_SIZE: u32 = 128 << 10;
 /// HTTP/2 window of one gRPC call: the bytes that can wait until its receiver reads them.
-const STREAM_WINDOW: u32 = 256 << 10;
+const STREAM_WINDOW: u32 = 512 << 10;
 /// HTTP/2 window that all calls share. It has the largest possible value, so that a client that does not read
 /// its output never blocks the calls of other clients.
 const CONNECTION_WINDOW: u32 = (1 << 31) - 1;
@@ -33,6 +35,7 @@ where
         let served = Server::builder()
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
+            .max_frame_size(MAX_FRAME_SIZE)
             .serve_with_incoming(services, UnboundedReceiverStream::new(accepted).map(Ok::<_, Infallible>));
         if let Err(error) = served.await {
             tracing::error!(%error, "the control API of an endpoint has failed");
@@ -50,6 +53,7 @@ where
     Endpoint::from_static("http://localhost")
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
+        .max_frame_size(MAX_FRAME_SIZE)
         .connect_with_connector_lazy(connect)
 }
 

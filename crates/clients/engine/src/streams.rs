@@ -10,13 +10,14 @@ mod logs;
 mod output;
 
 use bytes::{Bytes, BytesMut};
+use futures::FutureExt;
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite},
     sync::watch,
 };
 use wharf_proto::{
     detach_keys::DetachKeys,
-    interact::{FRAME_DATA_SIZE, INPUT_WINDOW_SIZE},
+    interact::{FRAME_DATA_SIZE, InputCredit},
     v1::{EndOfInput, Ended, client_frame, server_frame::Frame},
 };
 
@@ -60,17 +61,17 @@ pub(crate) async fn forward<W: AsyncWrite + Unpin>(
     sender: &FrameSender,
     frames: &mut FrameReceiver,
 ) -> Outcome {
-    let (consumed_sender, consumed) = watch::channel(0);
+    let (credit_sender, credit) = watch::channel(InputCredit::default());
     let sending = async {
         match input {
-            Some(input) => send_input(input, sender, consumed).await,
+            Some(input) => send_input(input, sender, credit).await,
             // Without input, only the process ends the stream.
             None => std::future::pending().await,
         }
     };
     // `sending` completes only if the client detaches. In all other cases, the output decides the outcome.
     tokio::select! {
-        outcome = forward_output(output, frames, &consumed_sender) => outcome,
+        outcome = forward_output(output, frames, &credit_sender) => outcome,
         Detached = sending => Outcome::Detached,
     }
 }
@@ -82,7 +83,7 @@ struct Detached;
 async fn send_input<R: AsyncRead + Unpin>(
     input: Input<R>,
     sender: &FrameSender,
-    mut consumed: watch::Receiver<u64>,
+    mut credit: watch::Receiver<InputCredit>,
 ) -> Detached {
     let Input { mut stream, mut detach_keys, detaches_at_end } = input;
     let mut buffer = BytesMut::new();
@@ -94,6 +95,11 @@ async fn send_input<R: AsyncRead + Unpin>(
         if count == 0 {
             break;
         }
+        // TLS returns one small record at a time. Those that have arrived share a frame. If the input ends
+        // here, the next read above finds that again.
+        while buffer.len() < FRAME_DATA_SIZE
+            && matches!(stream.read_buf(&mut buffer).now_or_never(), Some(Ok(1..)))
+        {}
         let mut bytes = buffer.split().freeze();
         let mut is_detached = false;
         if let Some(keys) = &mut detach_keys {
@@ -103,13 +109,11 @@ async fn send_input<R: AsyncRead + Unpin>(
         }
         while !bytes.is_empty() {
             let chunk = bytes.split_to(bytes.len().min(FRAME_DATA_SIZE));
-            // Flow control: at most `INPUT_WINDOW_SIZE` bytes are sent ahead of what the process has
-            // consumed, so that input does not delay other frames.
+            // Flow control: at most a window is sent ahead of what the process has consumed, so that input
+            // does not delay other frames.
             sent += chunk.len() as u64;
-            let fits_into_window =
-                |consumed: &u64| sent.saturating_sub(*consumed) <= INPUT_WINDOW_SIZE as u64;
             // These fail only if the interaction has ended, which `forward_output` reports.
-            let _ = consumed.wait_for(fits_into_window).await;
+            let _ = credit.wait_for(|credit| credit.allows(sent)).await;
             let _ = sender.send(client_frame::Frame::Input(chunk).into()).await;
         }
         if is_detached {
@@ -118,19 +122,18 @@ async fn send_input<R: AsyncRead + Unpin>(
     }
     let _ = sender.send(client_frame::Frame::EndOfInput(EndOfInput {}).into()).await;
     // Detach only after the process has consumed all input, because the node would drop the rest.
-    if detaches_at_end && consumed.wait_for(|consumed| *consumed >= sent).await.is_ok() {
+    if detaches_at_end && credit.wait_for(|credit| credit.taken >= sent).await.is_ok() {
         return Detached;
     }
     // The input has ended, but the client still receives output.
     std::future::pending().await
 }
 
-/// Sends the output of the process to the client. Publishes the number of input bytes that the process has
-/// consumed.
+/// Sends the output of the process to the client. Publishes the credit for its input.
 async fn forward_output<W: AsyncWrite + Unpin>(
     output: &mut Output<W>,
     frames: &mut FrameReceiver,
-    consumed: &watch::Sender<u64>,
+    credit: &watch::Sender<InputCredit>,
 ) -> Outcome {
     loop {
         let written = match frames.next_frame().await {
@@ -138,7 +141,11 @@ async fn forward_output<W: AsyncWrite + Unpin>(
             Ok(Frame::ErrorOutput(bytes)) => output.write(StdStream::Stderr, &bytes).await,
             // The total number of input bytes that the process has consumed.
             Ok(Frame::Taken(count)) => {
-                consumed.send_replace(count);
+                credit.send_modify(|credit| credit.taken = count);
+                Ok(())
+            }
+            Ok(Frame::InputWindow(size)) => {
+                credit.send_modify(|credit| credit.window = size);
                 Ok(())
             }
             Ok(Frame::Ended(ended)) => return Outcome::Ended(ended),
@@ -160,7 +167,7 @@ mod tests {
     /// Returns the frames for some input, until its end or until the user detaches.
     async fn sent_frames(stream: &'static [u8], detach_keys: Option<DetachKeys>) -> Vec<client_frame::Frame> {
         let (sender, mut frames) = mpsc::channel::<ClientFrame>(64);
-        let (_publisher, consumed) = watch::channel(0);
+        let (_publisher, consumed) = watch::channel(InputCredit { taken: 0, window: 1 << 20 });
         let input = Input { stream, detach_keys, detaches_at_end: false };
         let sending = tokio::spawn(async move { send_input(input, &sender, consumed).await });
         let mut received = Vec::new();
@@ -188,7 +195,7 @@ mod tests {
     #[tokio::test]
     async fn a_client_can_detach_after_its_input() {
         let (sender, mut frames) = mpsc::channel::<ClientFrame>(64);
-        let (publisher, consumed) = watch::channel(0);
+        let (publisher, consumed) = watch::channel(InputCredit::default());
         let input = Input { stream: &b"abc"[..], detach_keys: None, detaches_at_end: true };
         let sending = tokio::spawn(async move { send_input(input, &sender, consumed).await });
         // The input, and the mark for its end.
@@ -196,7 +203,7 @@ mod tests {
             frames.recv().await.unwrap();
         }
         assert!(!sending.is_finished(), "the process has not consumed the input");
-        publisher.send_replace(3);
+        publisher.send_modify(|credit| credit.taken = 3);
         assert!(matches!(sending.await.unwrap(), Detached));
     }
 

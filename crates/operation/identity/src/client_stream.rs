@@ -7,17 +7,18 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, ReadBuf};
-use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 
+use crate::connection_kind::TLS_BUFFER_SIZE;
 use crate::dial::DialError;
 use crate::explain::{describe_tls_error, find_cause};
+use crate::read_ahead::ReadAhead;
 
 /// Connection that converts TLS errors to text while reading. With TLS 1.3, a server rejects a client
 /// certificate after the client considers the connection established. The details would be lost later,
 /// because HTTP/2 keeps only the kind and the text of an I/O error.
 pub(crate) struct ClientStream {
-    inner: TlsStream<TcpStream>,
+    inner: TlsStream<ReadAhead>,
     address: Arc<str>,
 }
 
@@ -26,7 +27,8 @@ pub(crate) struct ClientStream {
 const REJECTED: io::ErrorKind = io::ErrorKind::InvalidData;
 
 impl ClientStream {
-    pub(crate) fn new(inner: TlsStream<TcpStream>, address: Arc<str>) -> Self {
+    pub(crate) fn new(mut inner: TlsStream<ReadAhead>, address: Arc<str>) -> Self {
+        inner.get_mut().1.set_buffer_limit(Some(TLS_BUFFER_SIZE));
         Self { inner, address }
     }
 

@@ -16,24 +16,15 @@ use wharf_units::format_utc;
 
 use crate::certificate::Leaf;
 use crate::client_stream::ClientStream;
+use crate::connection_kind::ConnectionKind;
 use crate::credentials::{Credentials, CredentialsCell};
 use crate::explain::{describe_tls_error, find_cause};
 use crate::pin::{PinError, find_pin_error};
+use crate::read_ahead::ReadAhead;
 use crate::role::Role;
 use crate::tcp::reduce_delays;
 use crate::tls::{Protocols, build_client_config};
 
-/// Interval between keepalive messages on idle connections. Without them, a client does not notice a network
-/// partition.
-pub(crate) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
-/// Longest wait for the response to a keepalive message.
-pub(crate) const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Flow-control window of a stream in bytes. It includes data that the receiver has not read, so a slow
-/// receiver blocks the sender instead of using up memory.
-pub(crate) const STREAM_WINDOW: u32 = 512 << 10;
-/// Flow-control window of a connection in bytes. All 512 streams of a node fit into this window with blocked
-/// receivers, so that they do not block other streams, such as the one with the node's heartbeats.
-pub(crate) const CONNECTION_WINDOW: u32 = (512 + 1) * STREAM_WINDOW;
 /// Timeout for connecting, including the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -46,15 +37,20 @@ pub async fn connect(address: &str, cell: &CredentialsCell) -> Result<Channel, D
 /// Returns a channel to the controller at `address` that connects on first use. Use it for controllers that
 /// may not be running yet.
 pub fn channel(address: &str, cell: &CredentialsCell) -> Result<Channel, DialError> {
-    let target = DialTarget::new(address, cell, Protocols::Http2)?;
-    Ok(create_endpoint(address)?.connect_with_connector_lazy(create_connector(target)))
+    DialTarget::new(address, cell, Protocols::Http2)?.into_lazy_channel()
 }
 
 /// Returns a [`channel`] for Raft messages. It announces this purpose in the TLS handshake (ALPN), so that
 /// the other controller can serve the connection separately from all others.
 pub fn raft_channel(address: &str, cell: &CredentialsCell) -> Result<Channel, DialError> {
-    let target = DialTarget::new(address, cell, Protocols::Http2AndRaft)?;
-    Ok(create_endpoint(address)?.connect_with_connector_lazy(create_connector(target)))
+    DialTarget::new(address, cell, Protocols::Http2AndRaft)?.into_lazy_channel()
+}
+
+/// Returns a [`channel`] for an agent's transfers. It announces this purpose like a [`raft_channel`], so that
+/// the controller grants it large windows.
+pub(crate) fn transfer_channel(address: &str, cell: &CredentialsCell) -> Result<Channel, DialError> {
+    let target = DialTarget::new(address, cell, Protocols::Http2AndTransfers)?;
+    DialTarget { kind: ConnectionKind::Transfers, ..target }.into_lazy_channel()
 }
 
 /// Returns the certificate of the server at `address`, which must be a member of the cluster with this role.
@@ -87,7 +83,8 @@ async fn fetch_server_certificate(
 
 /// Connects with custom TLS settings.
 pub(crate) async fn connect_with(address: &str, target: DialTarget) -> Result<Channel, DialError> {
-    create_endpoint(address)?.connect_with_connector(create_connector(target)).await.map_err(|error| {
+    let endpoint = create_endpoint(address, target.kind)?;
+    endpoint.connect_with_connector(create_connector(target)).await.map_err(|error| {
         // Errors of the connector are `DialError`s. Other errors mean that HTTP/2 failed on the established
         // connection.
         find_cause::<DialError>(&error).cloned().unwrap_or_else(|| DialError::Tls {
@@ -104,18 +101,25 @@ pub(crate) struct DialTarget {
     config: Arc<ClientConfig>,
     /// Credentials whose expiry is checked before connecting, or `None` for a client without a certificate.
     cell: Option<CredentialsCell>,
+    kind: ConnectionKind,
 }
 
 impl DialTarget {
     fn new(address: &str, cell: &CredentialsCell, protocols: Protocols) -> Result<Self, DialError> {
         let config = build_client_config(cell, protocols)
             .map_err(|error| DialError::Setup { reason: error.to_string() })?;
-        Ok(Self { address: address.into(), config, cell: Some(cell.clone()) })
+        let kind = ConnectionKind::from_role(cell.get().identity().role);
+        Ok(Self { address: address.into(), config, cell: Some(cell.clone()), kind })
     }
 
     /// Returns a target for a client that has no certificate, such as a machine that is joining the cluster.
     pub(crate) fn anonymous(address: &str, config: Arc<ClientConfig>) -> Self {
-        Self { address: address.into(), config, cell: None }
+        Self { address: address.into(), config, cell: None, kind: ConnectionKind::Shared }
+    }
+
+    fn into_lazy_channel(self) -> Result<Channel, DialError> {
+        let endpoint = create_endpoint(&self.address, self.kind)?;
+        Ok(endpoint.connect_with_connector_lazy(create_connector(self)))
     }
 
     async fn open_with_timeout(&self, role: Role) -> Result<ClientStream, DialError> {
@@ -151,7 +155,7 @@ impl DialTarget {
             .and_then(|tcp| reduce_delays(&tcp).map(|()| tcp))
             .map_err(|error| to_unreachable(address(), &error))?;
         TlsConnector::from(Arc::clone(&self.config))
-            .connect(build_server_name(role)?, tcp)
+            .connect(build_server_name(role)?, ReadAhead::new(tcp))
             .await
             .map(|tls| ClientStream::new(tls, Arc::clone(&self.address)))
             .map_err(|error| to_dial_error(address(), &error))
@@ -218,20 +222,14 @@ fn create_connector(
 }
 
 /// Checks an address and returns the gRPC settings for it.
-fn create_endpoint(address: &str) -> Result<Endpoint, DialError> {
+fn create_endpoint(address: &str, kind: ConnectionKind) -> Result<Endpoint, DialError> {
     let invalid = || DialError::Address { address: address.chars().take(256).collect() };
     let (host, port) = address.rsplit_once(':').ok_or_else(invalid)?;
     if host.is_empty() || !port.parse::<u16>().is_ok_and(|port| port != 0) {
         return Err(invalid());
     }
     // The connector adds TLS itself, so tonic uses a plain connection.
-    Ok(Endpoint::from_shared(format!("http://{address}"))
-        .map_err(|_| invalid())?
-        .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
-        .keep_alive_timeout(KEEPALIVE_TIMEOUT)
-        .keep_alive_while_idle(true)
-        .initial_stream_window_size(STREAM_WINDOW)
-        .initial_connection_window_size(CONNECTION_WINDOW))
+    Ok(kind.configure(Endpoint::from_shared(format!("http://{address}")).map_err(|_| invalid())?))
 }
 
 /// Reason why there is no connection to a controller.

@@ -10,7 +10,7 @@ use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
 use crate::credentials::CredentialsCell;
-use crate::dial::{DialError, connect};
+use crate::dial::{DialError, connect, transfer_channel};
 
 /// Time after which the next controller is tried in parallel. A machine that is down does not respond at all,
 /// so waiting for its error would take the whole connect timeout.
@@ -85,6 +85,12 @@ impl Dialer {
     /// in the list.
     pub fn prefer(&self, address: &str) {
         self.known.lock().prefer(address);
+    }
+
+    /// Returns a channel with large windows to the controller at `address`, for up to
+    /// [`crate::MAX_TRANSFERS`] streams. It connects on first use.
+    pub fn create_transfer_channel(&self, address: &str) -> Result<Channel, DialError> {
+        transfer_channel(address, &self.cell)
     }
 
     /// Connects to the first controller that responds. Attempts start one after the other with a short delay,

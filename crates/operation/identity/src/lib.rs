@@ -10,6 +10,7 @@ mod authority;
 mod certificate;
 mod client_stream;
 mod cluster_url;
+mod connection_kind;
 mod context;
 mod credentials;
 mod dial;
@@ -27,6 +28,7 @@ mod neighbour;
 pub mod oidc;
 mod peer;
 mod pin;
+mod read_ahead;
 mod renew;
 mod repository_key;
 mod role;
@@ -46,6 +48,7 @@ pub use access_token::{AccessTextError, AccessToken, OneTimeCode, generate_accou
 pub use authority::{Authority, AuthorityError, CA_LIFETIME, CERTIFICATE_LIFETIME, hash_request_key};
 pub use certificate::{CertificateError, Leaf, read_registry_id};
 pub use cluster_url::{ClusterUrl, InvalidClusterUrl};
+pub use connection_kind::{ConnectionKind, MAX_TRANSFERS};
 pub use context::ClientContext;
 pub use credentials::{Credentials, CredentialsCell, CredentialsError};
 pub use dial::{

@@ -22,6 +22,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 use tracing::{debug, warn};
 
+use crate::read_ahead::ReadAhead;
 use crate::tcp::{TcpMonitor, reduce_delays};
 
 /// Time after which a connection is closed unless its client has authenticated. It is twice the timeout of a
@@ -104,7 +105,7 @@ impl Listener {
         let monitor = TcpMonitor::attach(&tcp);
         let number = self.table.lock().insert(origin, monitor.clone());
         AcceptedStream {
-            tcp,
+            tcp: ReadAhead::new(tcp),
             remote,
             monitor,
             admission: Admission { table: self.table.clone(), origin, number },
@@ -211,7 +212,7 @@ impl Admission {
 /// Accepted TCP connection. Its listener may close it until [`Admission::mark_authenticated`] is called.
 #[derive(Debug)]
 pub struct AcceptedStream {
-    tcp: TcpStream,
+    tcp: ReadAhead,
     remote: SocketAddr,
     monitor: TcpMonitor,
     admission: Admission,
@@ -236,9 +237,9 @@ impl AcceptedStream {
     pub(crate) fn move_to_current_runtime(&mut self) -> io::Result<()> {
         // `from_std` registers a duplicate of the descriptor with the current runtime. The assignment below
         // closes the original.
-        let copy = TcpStream::from_std(self.tcp.as_fd().try_clone_to_owned()?.into())?;
+        let copy = TcpStream::from_std(self.tcp.socket.as_fd().try_clone_to_owned()?.into())?;
         self.monitor.reattach(&copy);
-        self.tcp = copy;
+        self.tcp.socket = copy;
         Ok(())
     }
 }

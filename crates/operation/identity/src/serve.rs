@@ -17,8 +17,8 @@ use tokio_util::task::TaskTracker;
 use tonic::transport::Server;
 use tracing::{debug, warn};
 
+use crate::connection_kind::ConnectionKind;
 use crate::credentials::CredentialsCell;
-use crate::dial::{CONNECTION_WINDOW, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, STREAM_WINDOW};
 use crate::explain::{describe_tls_error, find_cause};
 use crate::listener::{AcceptedStream, Listener};
 use crate::server_stream::ServerStream;
@@ -117,11 +117,7 @@ impl TlsPorts {
 
 /// Returns a gRPC server with keepalive, which detects vanished clients, and with windows for many streams.
 pub fn grpc_server() -> Server {
-    Server::builder()
-        .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
-        .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
-        .initial_stream_window_size(STREAM_WINDOW)
-        .initial_connection_window_size(CONNECTION_WINDOW)
+    ConnectionKind::Shared.create_server()
 }
 
 /// Returns a gRPC server for connections without a client certificate. Its small limits bound the memory that

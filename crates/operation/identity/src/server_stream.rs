@@ -15,11 +15,12 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::transport::server::Connected;
 
 use crate::certificate::{CertificateError, Leaf};
+use crate::connection_kind::{ConnectionKind, TLS_BUFFER_SIZE};
 use crate::credentials::Credentials;
 use crate::listener::{AcceptedStream, Admission};
 use crate::peer::Peer;
 use crate::role::Role;
-use crate::tls::RAFT_PROTOCOL;
+use crate::tls::{RAFT_PROTOCOL, TRANSFER_PROTOCOL};
 
 /// Longest lifetime of a connection with a client certificate, even if the certificate expires later. The
 /// limit avoids an overflow in the timer.
@@ -43,7 +44,11 @@ pub struct ServerStream {
 }
 
 impl ServerStream {
-    pub(crate) fn new(inner: TlsStream<AcceptedStream>, now: SystemTime) -> Result<Self, CertificateError> {
+    pub(crate) fn new(
+        mut inner: TlsStream<AcceptedStream>,
+        now: SystemTime,
+    ) -> Result<Self, CertificateError> {
+        inner.get_mut().1.set_buffer_limit(Some(TLS_BUFFER_SIZE));
         let (tcp, tls_session) = inner.get_ref();
         let leaf = match tls_session.peer_certificates() {
             Some([first, ..]) => Some(Leaf::from_der(first)?),
@@ -109,6 +114,14 @@ impl ServerStream {
     pub fn is_for_raft(&self) -> bool {
         self.inner.get_ref().1.alpn_protocol() == Some(RAFT_PROTOCOL)
             && self.peer.identity().is_some_and(|client| client.role == Role::Controller)
+    }
+
+    /// Returns the use of the connection, which decides its windows.
+    pub fn kind(&self) -> ConnectionKind {
+        if self.inner.get_ref().1.alpn_protocol() == Some(TRANSFER_PROTOCOL) {
+            return ConnectionKind::Transfers;
+        }
+        self.peer.identity().map_or(ConnectionKind::Shared, |client| ConnectionKind::from_role(client.role))
     }
 
     /// Registers the socket with the current Tokio runtime, instead of the runtime that has accepted it.

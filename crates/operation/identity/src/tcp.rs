@@ -12,15 +12,18 @@ use tokio::net::TcpStream;
 /// Makes a connection deliver small messages soon.
 pub(crate) fn reduce_delays(tcp: &TcpStream) -> io::Result<()> {
     #[cfg(target_os = "linux")]
-    {
+    for (option, value) in [
         // The first retransmissions of a lost heartbeat then follow at equal intervals instead of doubling
-        // ones (Documentation/networking/tcp-thin.rst). The connection also works if the kernel refuses that.
-        let option = libc::TCP_THIN_LINEAR_TIMEOUTS;
-        let enabled = 1 as libc::c_int;
-        let size = size_of_val(&enabled) as libc::socklen_t;
-        // SAFETY: the kernel only reads `size` bytes of `enabled`.
+        // ones (Documentation/networking/tcp-thin.rst).
+        (libc::TCP_THIN_LINEAR_TIMEOUTS, 1 as libc::c_int),
+        // Bytes that wait unsent in the socket. Signals and keepalive messages cannot pass these.
+        (libc::TCP_NOTSENT_LOWAT, 256 << 10),
+    ] {
+        let size = size_of_val(&value) as libc::socklen_t;
+        // The connection also works if the kernel refuses an option.
+        // SAFETY: the kernel only reads `size` bytes of `value`.
         unsafe {
-            libc::setsockopt(tcp.as_raw_fd(), libc::IPPROTO_TCP, option, (&raw const enabled).cast(), size)
+            libc::setsockopt(tcp.as_raw_fd(), libc::IPPROTO_TCP, option, (&raw const value).cast(), size)
         };
     }
     tcp.set_nodelay(true)

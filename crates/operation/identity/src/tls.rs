@@ -17,6 +17,8 @@ use crate::trust::{ServerVerifier, client_verifier};
 /// ALPN name with which a controller marks an HTTP/2 connection as one for Raft messages. A controller that
 /// does not know this name chooses `h2` instead.
 pub(crate) const RAFT_PROTOCOL: &[u8] = b"wharf-raft-h2";
+/// ALPN name with which an agent marks its connection for transfers in the same way.
+pub(crate) const TRANSFER_PROTOCOL: &[u8] = b"wharf-transfer-h2";
 
 /// Protocols that a server or client offers inside TLS.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,7 +29,9 @@ pub enum Protocols {
     Http2,
     /// HTTP/2 and HTTP/1.1.
     Http2AndHttp1,
-    /// HTTP/2 only, also under the name with which controllers mark their connections for Raft messages.
+    /// HTTP/2 only, also under the name with which agents mark their connections for transfers.
+    Http2AndTransfers,
+    /// As [`Protocols::Http2AndTransfers`], but preferably under the name for Raft messages.
     Http2AndRaft,
     /// As [`Protocols::Http2AndRaft`], and HTTP/1.1 for clients that offer nothing else.
     All,
@@ -40,8 +44,9 @@ impl Protocols {
             Self::Http1 => vec![b"http/1.1".to_vec()],
             Self::Http2 => vec![b"h2".to_vec()],
             Self::Http2AndHttp1 => vec![b"h2".to_vec(), b"http/1.1".to_vec()],
-            Self::Http2AndRaft => vec![RAFT_PROTOCOL.to_vec(), b"h2".to_vec()],
-            Self::All => vec![RAFT_PROTOCOL.to_vec(), b"h2".to_vec(), b"http/1.1".to_vec()],
+            Self::Http2AndTransfers => vec![TRANSFER_PROTOCOL.to_vec(), b"h2".to_vec()],
+            Self::Http2AndRaft => vec![RAFT_PROTOCOL.to_vec(), TRANSFER_PROTOCOL.to_vec(), b"h2".to_vec()],
+            Self::All => [Self::Http2AndRaft.alpn_names(), Self::Http1.alpn_names()].concat(),
         }
     }
 }

@@ -52,7 +52,7 @@ pub(crate) async fn forward_ports(client: &Client, args: &PortForward) -> Result
         let listener = listen(args.address, ports).await?;
         // Try the connection now. Later, the user's program would only see a closed connection, without the
         // reason.
-        connect(client, &target, ports.remote).await?;
+        open_connection(client, &target, ports.remote).await?.next_frame().await?;
         listeners.push((listener, ports.remote));
     }
     for (listener, port) in &listeners {
@@ -95,20 +95,17 @@ async fn listen(address: IpAddr, ports: PortPair) -> Result<TcpListener> {
     })
 }
 
-/// Returns a session whose connection the task has accepted.
-async fn connect(client: &Client, target: &str, port: u16) -> Result<Session> {
+/// Requests a connection to the task. The first frame confirms it, but input need not wait for that frame.
+async fn open_connection(client: &Client, target: &str, port: u16) -> Result<Session> {
     let what = Some(What::Connect(PortConnection { port: port.into() }));
-    let mut session = open_session(client, Interaction { target: target.to_owned(), what }).await?;
-    // The first frame confirms the connection.
-    session.next_frame().await?;
-    Ok(session)
+    open_session(client, Interaction { target: target.to_owned(), what }).await
 }
 
 async fn serve_connection(client: &Client, target: &str, port: u16, mut stream: TcpStream) {
     // Send small requests without delay. If this fails, they are only slower.
     let _ = stream.set_nodelay(true);
     let forwarded = async {
-        let session = connect(client, target, port).await?;
+        let session = open_connection(client, target, port).await?;
         let (from_user, to_user) = stream.split();
         let sender = session.sender();
         tokio::select! {

@@ -35,6 +35,10 @@ use wharf_proto::{
 const SESSION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between attempts during that time.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// Time and bytes of input after which a client gets an empty frame. A client that receives nothing sends a
+/// keepalive message, which would time out behind its own input in a slow tunnel.
+const RECEIPT_INTERVAL: Duration = Duration::from_secs(1);
+const RECEIPT_BYTES: usize = 256 << 10;
 
 /// Requests a stream from the agent of the target's node.
 pub(super) async fn open_stream(
@@ -111,7 +115,7 @@ impl Relay {
             agent_stream;
         let error = tokio::select! {
             error = self.relay_to_client(from_agent, &started) => error,
-            error = relay_to_agent(inbound, &to_agent, self.is_read_only) => error,
+            error = relay_to_agent(inbound, &to_agent, &self.client, self.is_read_only) => error,
             () = self.client.closed() => None,
             _ = leadership.wait_for(|current| !current.leading) => Some(self.describe_leader_loss("the leader changed", &started)),
             () = self.core.stopping.cancelled() => Some(self.describe_leader_loss("this controller is stopping", &started)),
@@ -200,8 +204,11 @@ impl Relay {
 async fn relay_to_agent(
     mut inbound: Streaming<ClientFrame>,
     to_agent: &mpsc::Sender<Result<StreamData, Status>>,
+    client: &mpsc::Sender<Result<ServerFrame, Status>>,
     is_read_only: bool,
 ) -> Option<Status> {
+    let mut last_receipt = Instant::now();
+    let mut bytes_since_receipt = 0;
     loop {
         match inbound.message().await {
             // A client that only watches may do nothing but detach (`Leave`). Its other frames are dropped.
@@ -210,6 +217,14 @@ async fn relay_to_agent(
             Ok(Some(frame)) => {
                 if let Err(invalid) = interact::check_client_frame(&frame) {
                     return Some(invalid.into());
+                }
+                if let Some(client_frame::Frame::Input(bytes)) = &frame.frame {
+                    bytes_since_receipt += bytes.len();
+                }
+                if bytes_since_receipt >= RECEIPT_BYTES && last_receipt.elapsed() >= RECEIPT_INTERVAL {
+                    (last_receipt, bytes_since_receipt) = (Instant::now(), 0);
+                    // If the queue is full, the client gets other frames.
+                    let _ = client.try_send(Ok(ServerFrame::default()));
                 }
                 // If the agent has disconnected, `relay_to_client` notices it.
                 let _ = to_agent.send(Ok(StreamData { data: Some(Data::Client(frame)) })).await;

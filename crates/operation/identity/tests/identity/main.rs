@@ -9,3 +9,4 @@ mod rotation;
 mod store;
 mod support;
 mod tls;
+mod windows;
