@@ -60,7 +60,7 @@ pub struct RequestFilter<'a> {
     readable: Option<BTreeMap<&'a str, String>>,
 }
 
-fn format_time(millis: u64) -> String {
+pub(crate) fn format_time(millis: u64) -> String {
     format!("{:.3}", to_utc(UNIX_EPOCH + Duration::from_millis(millis.min(MAX_MILLIS))))
 }
 

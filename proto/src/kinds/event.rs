@@ -1,7 +1,10 @@
 //! Describes events.
 
 use super::{Described, Description, Row, Value};
-use crate::v1::{Event, Kind};
+use crate::{
+    proxy_log::format_time,
+    v1::{Event, Kind},
+};
 use std::borrow::Cow;
 
 /// Events. Their name in messages is the plural too, like the command `wharf events`.
@@ -29,10 +32,12 @@ impl Described for Event {
 
     fn row(&self) -> Row {
         // An event that has repeated is stored once, with a count.
+        let since =
+            if self.first_at == 0 { String::new() } else { format!(" since {}", format_time(self.first_at)) };
         let message = match (self.count, self.message.as_str()) {
             (0 | 1, message) => message.to_owned(),
-            (count, "") => format!("({count} times)"),
-            (count, message) => format!("{message} ({count} times)"),
+            (count, "") => format!("({count} times{since})"),
+            (count, message) => format!("{message} ({count} times{since})"),
         };
         Row::default()
             .with("TIME", Value::Time(self.at))

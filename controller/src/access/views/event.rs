@@ -127,6 +127,7 @@ impl<'a> EventConverter<'a> {
             message: record.message.to_string(),
             // `repeated` counts the earlier events with the same content, so 1 is added for this event.
             count: record.repeated.saturating_add(1),
+            first_at: record.first_at.map_or(0, |at| at.0),
         }
     }
 

@@ -308,5 +308,7 @@ fn events_are_formatted_as_rows() {
 TIME                      KIND  NAME  ACTION  MESSAGE
 1970-01-01T00:00:01.000Z  node  a1    down    no heartbeat
 ";
-    assert_eq!(render(object::Object::Event(event), false), expected);
+    assert_eq!(render(object::Object::Event(event.clone()), false), expected);
+    let repeated = render(object::Object::Event(Event { count: 3, first_at: 500, ..event }), false);
+    assert!(repeated.contains("no heartbeat (3 times since 1970-01-01T00:00:00.500Z)"), "{repeated}");
 }

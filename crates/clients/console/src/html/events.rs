@@ -5,7 +5,7 @@ use wharf_model::TaskState;
 use wharf_proto::v1::{Event, Kind};
 use wharf_units::text::clean_output;
 
-use super::{count, render_age};
+use super::{count, render_age, render_time};
 
 /// Number of entries in a list below other sections.
 pub(crate) const FEW: usize = 12;
@@ -181,7 +181,11 @@ fn render_event(event: &Event) -> Markup {
     let is_id = event.kind == CLUSTER && is_hexadecimal(&event.name);
     html! {
         span .muted { (event.kind) } " " @if !is_id { strong { (event.name) } " " } (event.action)
-        @if event.count > 1 { " (" (event.count) " times)" }
+        @if event.count > 1 {
+            " (" (event.count) " times"
+            @if event.first_at > 0 { " since " (render_time(event.first_at, "full")) }
+            ")"
+        }
         @if !event.message.is_empty() { small { (clean_output(&event.message)) } }
     }
 }

@@ -103,6 +103,11 @@ fn repeated_failures_are_one_record_of_the_history() {
     let failures: Vec<u32> =
         task_records.filter(|record| &*record.action == "failed").map(|record| record.repeated + 1).collect();
     assert_eq!(failures, [20; 20], "one record for each of the 20 slots");
+    let is_failure = |kind: &str, action: &str| kind == "task" && action == "failed";
+    for record in world.state.history().iter().filter(|record| is_failure(&record.kind, &record.action)) {
+        // The last two attempts are only five minutes apart.
+        assert!(record.at.0 - record.first_at.unwrap().0 > 3_000_000, "{record:?}");
+    }
     assert!(world.state.history().len() < 200, "{}", world.state.history().len());
 }
 

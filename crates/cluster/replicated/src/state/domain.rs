@@ -69,10 +69,10 @@ pub fn apply(state: &mut State, event: &Event) {
         && !has_plain_records(state)
         && let Some(kill) = content.restate("out of memory")
     {
-        state.history.push_repeatable(state.now, kill);
+        state.record_repeatable(kill);
     }
     if is_repeatable {
-        state.history.push_repeatable(state.now, content);
+        state.record_repeatable(content);
     } else {
         state.history.push(state.now, content);
     }

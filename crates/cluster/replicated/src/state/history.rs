@@ -37,6 +37,9 @@ pub struct Record {
     /// Number of earlier events with the same content whose records this one replaced.
     #[serde(default, skip_serializing_if = "is_default")]
     pub repeated: u32,
+    /// Time of the first of these events, if it is known.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub first_at: Option<Timestamp>,
     /// Stack of the object at that time, unless its name contains it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub stack: Option<Arc<str>>,
@@ -54,6 +57,12 @@ impl Record {
 }
 
 impl State {
+    /// Adds a record that replaces an earlier one with the same content, if there is one.
+    pub(super) fn record_repeatable(&mut self, content: Content) {
+        let keeps_first_time = !has_plain_records(self);
+        self.history.push_repeatable(self.now, content, keeps_first_time);
+    }
+
     /// Drops records if the history is full.
     pub(super) fn limit_history(&mut self) {
         if has_plain_records(self) {
@@ -88,12 +97,12 @@ impl History {
 
     /// Adds a record.
     pub(super) fn push(&mut self, at: Timestamp, content: Content) {
-        self.add(at, content, 0);
+        self.add(at, content, 0, /* first_at */ None);
     }
 
     /// Adds a record that replaces an earlier one with the same content, if there is one, and counts the
     /// repetitions.
-    pub(super) fn push_repeatable(&mut self, at: Timestamp, content: Content) {
+    fn push_repeatable(&mut self, at: Timestamp, content: Content, keeps_first_time: bool) {
         let has_same_content = |record: &Arc<Record>| {
             *record.name == *content.name
                 && *record.action == *content.action
@@ -103,14 +112,18 @@ impl History {
         };
         let distance_from_end = self.records.iter().rev().take(REPETITION_WINDOW).position(has_same_content);
         let mut repeated = 0;
+        let mut first_at = None;
         if let Some(distance) = distance_from_end {
             let replaced = self.records.remove(self.records.len() - 1 - distance);
             repeated = replaced.repeated.saturating_add(1);
+            if keeps_first_time {
+                first_at = if replaced.repeated == 0 { Some(replaced.at) } else { replaced.first_at };
+            }
         }
-        self.add(at, content, repeated);
+        self.add(at, content, repeated, first_at);
     }
 
-    fn add(&mut self, at: Timestamp, content: Content, repeated: u32) {
+    fn add(&mut self, at: Timestamp, content: Content, repeated: u32, first_at: Option<Timestamp>) {
         let Content { kind, name, action, message, stack } = content;
         let record = Record {
             sequence: self.next,
@@ -120,6 +133,7 @@ impl History {
             action,
             message,
             repeated,
+            first_at,
             stack,
         };
         self.next += 1;
