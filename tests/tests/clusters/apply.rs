@@ -73,8 +73,11 @@ fn apply_fails_if_a_service_fails() {
     // No node matches the constraints of a global service.
     let nowhere = ", deploy: {mode: global, placement: {constraints: ['node.labels.disk == ssd']}}";
     let nowhere = crashing("nowhere", 0, nowhere);
-    let output =
-        apply_err(&cluster, &nowhere, &["no node matches: 2 of 2 nodes: constraint node.labels.disk==ssd"]);
+    let output = apply_err(
+        &cluster,
+        &nowhere,
+        &["no node matches: 2 of 2 nodes: the placement constraint node.labels.disk==ssd is not met"],
+    );
     assert!(output.contains("nowhere/app"), "{output}");
 
     // Apply waits for jobs.

@@ -184,6 +184,11 @@ fn format_reasons(reasons: impl Iterator<Item = Reason>, nodes: usize) -> Arc<st
         if let Reason::Directory(directory) = &mut reason {
             directory.rejected.clone_from(&without_directory);
         }
+        // The text of `Reason` is also in stored rejections, which all versions must word alike.
+        let reason = match reason {
+            Reason::Constraint(rule) => format!("the placement constraint {rule} is not met"),
+            other => other.to_string(),
+        };
         // Writing to a string cannot fail.
         let _ = if text.is_empty() {
             write!(text, "{count} of {nodes} node{}: {reason}", if nodes == 1 { "" } else { "s" })

@@ -58,7 +58,8 @@ fn reasons_are_counted_by_filter() {
     assert_eq!(apply(&mut world, spec), [0; 6]);
     assert_eq!(
         find_reason(&world),
-        "3 of 6 nodes: not enough memory, 2: constraint node.labels.disk==ssd, 1: cordoned or drained"
+        "3 of 6 nodes: not enough memory, 2: the placement constraint node.labels.disk==ssd is not met, \
+         1: cordoned or drained"
     );
     assert!(schedule(&world.state, world.now).commands().is_empty(), "a known reason is not reported again");
 }

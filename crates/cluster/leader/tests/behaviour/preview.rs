@@ -199,7 +199,7 @@ fn a_global_service_without_eligible_nodes_has_a_reason() {
     });
     let preview = preview_and_apply(&mut world, &[("agent", &agent)]);
     let service = ServiceName::new("shop", "agent");
-    let reason = "3 of 3 nodes: constraint node.labels.disk==ssd".to_owned();
+    let reason = "3 of 3 nodes: the placement constraint node.labels.disk==ssd is not met".to_owned();
     assert_eq!(preview.unplaced, [Unplaced { service, tasks: 0, reason: reason.clone(), is_wait: false }]);
     let result = explain_no_eligible_node(&world.state, world.service("shop/agent")).unwrap();
     assert_eq!((&*result.reason, result.is_temporary), (reason.as_str(), false));

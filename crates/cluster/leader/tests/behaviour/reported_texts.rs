@@ -1,4 +1,4 @@
-//! What the texts of nodes, of restic and of older levels do and do not decide.
+//! Tests which decisions depend on the texts of nodes, of restic and of older levels.
 
 use crate::{
     cluster_repository::create_command,
