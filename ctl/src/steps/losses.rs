@@ -14,22 +14,28 @@ use wharf_proto::{
 };
 
 /// Prints what is lost with a node. Returns the names of the losses, with which the removal accepts them.
+/// `force` is that option of the removal; `None` if the node is replaced instead.
 ///
 /// # Errors
-/// If the node does not exist, or no controller is reachable.
-pub(crate) async fn report_node(client: &Client, node: &str) -> Result<Vec<String>> {
-    Ok(report_nodes(client, &[node]).await?.remove(node).unwrap_or_default())
+/// If the node does not exist or cannot be removed, or no controller is reachable.
+pub(crate) async fn report_node(client: &Client, node: &str, force: Option<bool>) -> Result<Vec<String>> {
+    Ok(report_nodes(client, &[node], force).await?.remove(node).unwrap_or_default())
 }
 
 /// Prints what is lost with nodes that are removed together. Returns the accepted losses of each.
 ///
 /// # Errors
-/// If a node does not exist, or no controller is reachable.
-pub(crate) async fn report_nodes(client: &Client, nodes: &[&str]) -> Result<BTreeMap<String, Vec<String>>> {
+/// If a node does not exist, the first one cannot be removed, or no controller is reachable.
+pub(crate) async fn report_nodes(
+    client: &Client,
+    nodes: &[&str],
+    mut force: Option<bool>,
+) -> Result<BTreeMap<String, Vec<String>>> {
     let mut accepted: BTreeMap<String, Vec<String>> = BTreeMap::new();
     let mut all = Vec::new();
     for &node in nodes {
-        let removal = NodeRemoval { node: node.to_owned(), ..NodeRemoval::default() };
+        // Only the first removal can be checked, because it may clear the way for the next ones.
+        let removal = NodeRemoval { node: node.to_owned(), force: force.take(), ..NodeRemoval::default() };
         let losses = report(client, Target::Node(removal)).await?;
         let names = losses.iter().filter(|loss| loss.needs_consent()).map(|loss| loss.name.clone());
         accepted.insert(node.to_owned(), names.collect());

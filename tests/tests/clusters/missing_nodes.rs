@@ -86,6 +86,11 @@ fn answers_name_a_node_that_is_cut_off_or_removed() {
     let task = cluster.wait_for_running("shop/talk", 1, 120).remove(0).id;
     let follower = follow(&cluster, "logs -f --no-log-prefix shop/talk");
     wait_for_text(&follower, "\n6\n");
+    // A refusal comes before the losses and the question.
+    for command in [["node", "rm", "a2"], ["rm", "node", "a2"]] {
+        let (_, refusal) = cluster.run_err(&command);
+        assert!(refusal.contains("node a2 is ready") && !refusal.contains("measurements go"), "{refusal}");
+    }
 
     cluster.agent_host(1).disconnect();
     let silent = "node a2 does not answer";

@@ -9,6 +9,7 @@ use crate::{
         Call, refuse,
         write_request::{Lookup, find_node_in, look_up, write},
     },
+    core::propose::WriteError,
     leader::offload::run_preview,
 };
 use wharf_leader::removal::{Evacuation, Loss, LossKind, Removal, list_losses, list_replica_losses};
@@ -40,6 +41,11 @@ pub(super) async fn plan_removal(call: &Call, request: PlanRemovalRequest) -> Re
         Some(Target::Node(target)) => {
             let node = find_node_in(&state, &target.node)?;
             authorize(Command::RemoveNode { node, force: false })?;
+            // A refused removal loses nothing.
+            if let Some(force) = target.force {
+                crate::features::standbys::check_arbiter_removal(&call.core, node).await?;
+                derive_events(&state, &Command::RemoveNode { node, force }).map_err(WriteError::from)?;
+            }
             let evacuation = match (target.drains, target.moves_volumes) {
                 (false, _) => Evacuation::Nothing,
                 (true, false) => Evacuation::Tasks,

@@ -8,8 +8,8 @@ use crate::{Client, ErrorKind, Result};
 /// `Unknown`. So an empty list always means that nothing is lost.
 ///
 /// # Errors
-/// If no controller is reachable, the node does not exist, the caller may not remove the target, or a volume
-/// is in use.
+/// If no controller is reachable, the node does not exist, the caller may not remove the target, or the
+/// removal would be refused.
 pub async fn list_losses(client: &Client, target: Target) -> Result<Vec<Loss>> {
     let name = match &target {
         Target::Node(removal) => removal.node.clone(),
@@ -17,8 +17,9 @@ pub async fn list_losses(client: &Client, target: Target) -> Result<Vec<Loss>> {
         Target::Volumes(removal) if removal.names.is_empty() => removal.stacks.join(", "),
         Target::Volumes(removal) => removal.names.join(", "),
     };
-    let has_volumes = matches!(target, Target::Volumes(_));
-    let is_refusal = |status: &tonic::Status| has_volumes && status.code() == tonic::Code::FailedPrecondition;
+    let is_checked =
+        matches!(target, Target::Volumes(_) | Target::Node(v1::NodeRemoval { force: Some(_), .. }));
+    let is_refusal = |status: &tonic::Status| is_checked && status.code() == tonic::Code::FailedPrecondition;
     let request = &PlanRemovalRequest { target: Some(target) };
     match client.call(|mut api| async move { api.plan_removal(request.clone()).await }).await {
         Ok(plan) => Ok(plan.losses),

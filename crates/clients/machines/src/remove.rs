@@ -357,7 +357,7 @@ async fn list_obstacles(
     moves_volumes: bool,
     prints_spares: bool,
 ) -> Result<Vec<String>> {
-    let removal = NodeRemoval { node: node.id.clone(), drains: true, moves_volumes };
+    let removal = NodeRemoval { node: node.id.clone(), drains: true, moves_volumes, force: None };
     let mut obstacles = Vec::new();
     for loss in list_node_losses(cluster_steps, client, node, removal).await? {
         if loss.needs_consent() || loss.kind() == LossKind::Task {

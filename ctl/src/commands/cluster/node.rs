@@ -79,7 +79,7 @@ pub(crate) async fn run(client: &Client, command: NodeCommand, limit: WaitLimit)
         NodeCommand::Label { node, labels } => set_labels(client, &node, &labels).await,
         NodeCommand::Replace { node, new_node, volumes, yes } => {
             if !volumes {
-                losses::report_node(client, &node).await?;
+                losses::report_node(client, &node, /* force */ None).await?;
             }
             confirm(&format!("Remove node {node}, and rename {new_node} to {node}?"), yes).await?;
             let request = ReplaceNodeRequest {
@@ -101,7 +101,7 @@ pub(crate) async fn run(client: &Client, command: NodeCommand, limit: WaitLimit)
             print_line(&format!("the copies of node {node} are forgotten"))
         }
         NodeCommand::Rm { node, force, yes } => {
-            let accepted_losses = losses::report_node(client, &node).await?;
+            let accepted_losses = losses::report_node(client, &node, Some(force)).await?;
             crate::operations::trust::warn_of_loss(
                 &into_nodes(client.get(&list_request(Kind::Node)).await?),
                 &node,

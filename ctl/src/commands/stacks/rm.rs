@@ -37,7 +37,8 @@ pub(crate) async fn remove(client: &Client, args: Rm, wait_timeout: Duration) ->
     let names: Vec<String> = targets.iter().map(ToString::to_string).collect();
     let names_of_kind =
         |kind| targets.iter().filter_map(|target| target.find_name_if_kind(kind)).collect::<Vec<_>>();
-    let mut accepted_losses = losses::report_nodes(client, &names_of_kind(Kind::Node)).await?;
+    let mut accepted_losses =
+        losses::report_nodes(client, &names_of_kind(Kind::Node), Some(args.force)).await?;
     for node in names_of_kind(Kind::Node) {
         eprintln!("{}", wharf_proto::history::describe_lost_history(node));
     }

@@ -69,7 +69,7 @@ fn an_adoption_is_open_until_dockers_side_is_removed() {
     server.expect("adopt --yes", 0, &["shop: adopted", "gone: adopted", "wharf adopt --finish"]);
     let status = || server.run_in(".", "status").1;
     wait_for("the notice", 15, || status().contains("wharf adopt --finish gone shop").then_some(()));
-    server.expect("node rm a1", 2, &["wharf adopt --undo shop", "wharf adopt --finish shop"]);
+    server.expect("node rm a1 --force", 2, &["wharf adopt --undo shop", "wharf adopt --finish shop"]);
 
     // Docker now has the only copy of one volume, and newer files in another.
     server.expect("down gone --volumes --yes", 0, &[]);

@@ -78,10 +78,10 @@ fn check_older_disk(trial: &mut Trial, writer: &str, standby: &str) {
     trial.cluster.wait_for_output("volume ls", &[&format!("{standby} (standby, ahead")]);
     // Without --yes, the command ends at its question.
     let warning = format!("{standby} has the latest data of volume {VOLUME}");
-    trial.cluster.expect_refusal(&format!("node rm {standby}"), &warning);
+    trial.cluster.expect_refusal(&format!("node rm {standby} --force"), &warning);
     trial
         .cluster
-        .expect_refusal(&format!("node rm {standby}"), &format!("is the standby of volume {VOLUME}"));
+        .expect_refusal(&format!("node rm {standby} --force"), &format!("is the standby of volume {VOLUME}"));
     let copied = fs::read_to_string(locate_copy(trial, standby).join(VOLUME).join("file"));
     assert_eq!(copied.expect("the standby has its copy"), "new\n");
     let choose_writer = format!("volume use {VOLUME} --node {writer}");
