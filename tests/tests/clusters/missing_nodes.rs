@@ -99,6 +99,7 @@ fn answers_name_a_node_that_is_cut_off_or_removed() {
     cluster
         .wait_for_output("get tasks --all shop/talk -o json", &[r#""state": "unknown""#, "reported_state"]);
     cluster.wait_for_output("get services shop/talk -o json --sort-by .used.memory", &["missing_nodes"]);
+    cluster.wait_for_output("image ls --nodes -o json", &["busybox", "missing_nodes", r#""name": "a2""#]);
     cluster.wait_for_exit("doctor shop/web talk:80", 1, &["shop/talk has no running task, because node a2"]);
     cluster.wait_for_output("compose -p shop ps", &["Unknown (node a2 does not answer)"]);
     assert_eq!(cluster.run_line("compose -p shop ps --status running --services"), "web\n");

@@ -6,14 +6,17 @@ use crate::{
     failure::Result,
     output::{self, Table, format_bytes, print_line, print_name},
     prompts::confirm,
-    steps::images::node_requests::for_each_reply,
+    steps::images::node_requests::{for_each_reply, read_replies},
 };
 use serde::Serialize;
+use serde_json::json;
 use std::{
     io::{Write, stdout},
     time::Duration,
 };
-use wharf_proto::v1::{ListNodeImages, PruneNodeImages, node_images_reply::Reply, node_images_request::What};
+use wharf_proto::v1::{
+    ListNodeImages, MissingNode, PruneNodeImages, node_images_reply::Reply, node_images_request::What,
+};
 use wharf_units::text::escape_value;
 
 /// Image on a node.
@@ -36,7 +39,8 @@ struct NodeImage {
 /// If no controller responds, or a node fails.
 pub(crate) async fn list(client: &Client, nodes: &[String], args: &ListArgs) -> Result<()> {
     let mut found = Vec::new();
-    let listed = for_each_reply(client, nodes, What::List(ListNodeImages {}), |node, reply| {
+    let mut missing = Vec::new();
+    let listed = read_replies(client, nodes, What::List(ListNodeImages {}), &mut missing, |node, reply| {
         if let Reply::Images(list) = reply {
             found.extend(list.images.into_iter().map(|image| NodeImage {
                 node: node.clone(),
@@ -52,14 +56,20 @@ pub(crate) async fn list(client: &Client, nodes: &[String], args: &ListArgs) -> 
     })
     .await;
     found.sort_by(|a, b| (&a.node, &a.name).cmp(&(&b.node, &b.name)));
-    output::print_items(found, args, output::serialize_item, print_images)?;
+    output::print_items(found, args, output::serialize_item, |found, format| {
+        print_images(found, &missing, format)
+    })?;
     // If a node has failed, the images of the others are printed before the error.
     listed
 }
 
-fn print_images(found: Vec<NodeImage>, format: Format) -> Result<()> {
+fn print_images(found: Vec<NodeImage>, missing: &[MissingNode], format: Format) -> Result<()> {
     match format {
-        Format::Json | Format::Yaml => output::print_value(&found, format)?,
+        Format::Json | Format::Yaml => {
+            let mut items = found.iter().map(output::serialize_item).collect::<Result<Vec<_>>>()?;
+            items.extend(missing.iter().map(|node| json!({ "node": node.name, "missing_nodes": [node] })));
+            output::print_value(&items, format)?;
+        }
         Format::Name => found.iter().try_for_each(|image| print_name(&image.name))?,
         Format::Table | Format::Wide => {
             let wide = format == Format::Wide;

@@ -8,7 +8,7 @@ use crate::{
 use wharf_client::images::{Reason, Resolved, Resolver, Unresolved};
 use wharf_image::ImageName;
 use wharf_proto::missing_nodes::describe_missing_nodes;
-use wharf_proto::v1::{NodeImagesRequest, node_images_reply::Reply, node_images_request::What};
+use wharf_proto::v1::{MissingNode, NodeImagesRequest, node_images_reply::Reply, node_images_request::What};
 use wharf_units::text::{clean_output_line, escape_value};
 
 /// Sends a request to nodes, and passes each reply to `handle`. Fails at the end if a node has reported an
@@ -17,6 +17,17 @@ pub(crate) async fn for_each_reply(
     client: &Client,
     nodes: &[String],
     what: What,
+    handle: impl FnMut(String, Reply) -> Result<()>,
+) -> Result<()> {
+    read_replies(client, nodes, what, &mut Vec::new(), handle).await
+}
+
+/// Like [`for_each_reply`], and adds the nodes that are absent or have failed to `missing`.
+pub(crate) async fn read_replies(
+    client: &Client,
+    nodes: &[String],
+    what: What,
+    missing: &mut Vec<MissingNode>,
     mut handle: impl FnMut(String, Reply) -> Result<()>,
 ) -> Result<()> {
     let request = &NodeImagesRequest { nodes: nodes.to_vec(), what: Some(what) };
@@ -26,9 +37,11 @@ pub(crate) async fn for_each_reply(
         if let Some(gap) = describe_missing_nodes(&reply.missing_nodes, "images") {
             eprintln!("wharf: {gap}");
         }
+        missing.extend(reply.missing_nodes);
         match reply.reply {
             Some(Reply::Error(error)) => {
                 eprintln!("{}: {error}", reply.node);
+                missing.push(MissingNode { name: reply.node.clone(), is_removed: false, error });
                 failed.push(reply.node);
             }
             Some(other) => handle(reply.node, other)?,
