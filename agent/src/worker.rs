@@ -39,7 +39,7 @@ mod ended_logs;
 mod entry;
 mod etc_files;
 mod execs;
-mod exit;
+pub(crate) mod exit;
 mod local_restart;
 mod moving;
 mod networks;

@@ -107,6 +107,7 @@ impl UsagePoint {
     /// Adds what another node has measured at the same time.
     pub fn add(&mut self, other: &UsagePoint) {
         self.cpus += other.cpus;
+        self.peak_memory = self.peak_memory.max(other.peak_memory);
         for (sum, value) in [
             (&mut self.memory, other.memory),
             (&mut self.read, other.read),

@@ -12,6 +12,7 @@ use super::sample::{Sample, Subject, Totals, Value, list_series};
 use crate::tasks::task::now_millis;
 use crate::usage::read_usage;
 use crate::worker::Worker;
+use crate::worker::exit::KILLED_CODE;
 
 /// Counters at one moment.
 #[derive(Debug)]
@@ -32,6 +33,10 @@ pub(super) struct Resources {
     counters: Totals,
     /// Bytes in use.
     pub(super) memory: u64,
+    /// High-water mark of a container's memory, which includes the page cache.
+    highest_memory: u64,
+    /// Bytes of page cache that `memory` does not include.
+    reclaimable_memory: u64,
     disk: u64,
 }
 
@@ -44,6 +49,8 @@ pub(super) struct TaskCounters {
     /// Number of restarts: 1 if the task replaces one that has ended by itself, plus the restarts of a
     /// standalone container's program.
     restarts: u64,
+    /// Its memory limit if the kernel has killed it for memory. Its counters are gone then.
+    exceeded_limit: Option<u64>,
     /// `None` unless its container runs.
     resources: Option<Resources>,
 }
@@ -63,6 +70,7 @@ impl Resources {
             counters,
             memory: usage.memory.as_ref().map_or(0, |memory| memory.total.saturating_sub(memory.available)),
             disk: disk.map_or(0, |disk| disk.size.saturating_sub(disk.available)),
+            ..Resources::default()
         }
     }
 
@@ -71,7 +79,18 @@ impl Resources {
         counters.add(Value::CpuMicros, usage.cpu / 1000);
         counters.add(Value::BytesRead, usage.bytes_read);
         counters.add(Value::BytesWritten, usage.bytes_written);
-        Resources { counters, memory: usage.memory, disk: 0 }
+        let Usage { memory, highest_memory, reclaimable_memory, .. } = *usage;
+        Resources { counters, memory, highest_memory, reclaimable_memory, disk: 0 }
+    }
+
+    /// Returns the highest memory of a container since the reading `earlier`, or since its start. The
+    /// high-water mark shows a spike between two readings only if that has raised it.
+    fn find_peak(&self, earlier: Option<&Resources>) -> u64 {
+        if earlier.is_some_and(|earlier| earlier.highest_memory == self.highest_memory) {
+            return self.memory;
+        }
+        let cache = self.reclaimable_memory.max(earlier.map_or(0, |earlier| earlier.reclaimable_memory));
+        self.memory.max(self.highest_memory.saturating_sub(cache))
     }
 
     /// Returns the CPU time since the start in microseconds.
@@ -106,6 +125,10 @@ impl TaskCounters {
             // A restart resets the counters, so they are then compared with zero.
             let baseline = if restarts == 0 { earlier } else { None };
             totals = resources.compute_use(baseline, millis);
+            totals.peak_kib = resources.find_peak(baseline) / 1024;
+        }
+        if restarts > 0 || before.is_none_or(|before| before.exceeded_limit.is_none()) {
+            totals.peak_kib = totals.peak_kib.max(self.exceeded_limit.unwrap_or(0) / 1024);
         }
         totals.add(Value::Restarts, restarts);
         totals
@@ -131,7 +154,12 @@ impl CounterSnapshot {
             // The origin names the task's stack, which decides who may read the measurements. Without it, the
             // task is not measured.
             let Some(origin) = &task.origin else { continue };
-            let container = worker.status(task.id).and_then(|status| status.container);
+            let status = worker.status(task.id);
+            let is_killed = status
+                .as_ref()
+                .and_then(|status| status.exit)
+                .is_some_and(|exit| exit.oom_killed && exit.code == KILLED_CODE);
+            let container = status.and_then(|status| status.container);
             let reading = TaskCounters {
                 service: Subject {
                     kind: Kind::Service.into(),
@@ -143,6 +171,7 @@ impl CounterSnapshot {
                 deployed: origin.deployed,
                 restarts: u64::from(origin.is_restart)
                     + container.map_or(0, |record| u64::from(record.state.restarts)),
+                exceeded_limit: is_killed.then_some(task.resources.limits.memory),
                 resources: usage.containers.get(&task.id.to_string()).map(Resources::from_container),
             };
             tasks.insert(task.id, reading);
@@ -197,7 +226,16 @@ mod tests {
         let create = |&(id, restarts, micros): &(u64, u64, Option<u64>)| {
             let usage = micros.map(|micros| Usage { cpu: micros * 1000, memory: 2048, ..Usage::default() });
             let resources = usage.as_ref().map(Resources::from_container);
-            (TaskId(id), TaskCounters { service: service.clone(), deployed: 100 + id, restarts, resources })
+            (
+                TaskId(id),
+                TaskCounters {
+                    service: service.clone(),
+                    deployed: 100 + id,
+                    restarts,
+                    exceeded_limit: None,
+                    resources,
+                },
+            )
         };
         CounterSnapshot {
             at: 0,
@@ -223,5 +261,26 @@ mod tests {
         let replaced = [(1, 0, None), (2, 1, None), (3, 1, Some(9))];
         assert_eq!(compare(&[(1, 0, Some(50))], &replaced), Some(([9, 120, 2], vec![102, 103])));
         assert_eq!(compare(&[(1, 0, None)], &[(1, 0, None)]), None);
+    }
+
+    #[test]
+    fn a_spike_between_readings_and_a_kill_for_memory_are_a_peak_once() {
+        let create = |usage: Option<(u64, u64)>, exceeded_limit| {
+            let resources = usage.map(|(highest, cache)| Resources {
+                memory: 10 << 10,
+                highest_memory: highest << 10,
+                reclaimable_memory: cache << 10,
+                ..Resources::default()
+            });
+            TaskCounters { service: Subject::default(), deployed: 0, restarts: 0, exceeded_limit, resources }
+        };
+        let measure = |before: &TaskCounters, after: &TaskCounters| after.compute_use(Some(before), 60_000);
+        let (calm, spiked) = (create(Some((15, 5)), None), create(Some((95, 5)), None));
+        let killed = create(None, Some(128 << 10));
+        let mut sum = measure(&calm, &spiked);
+        sum.add_all(&measure(&spiked, &spiked));
+        assert_eq!((sum.peak_kib, measure(&spiked, &spiked).peak_kib), (90, 10));
+        assert_eq!(measure(&calm, &create(Some((95, 85)), None)).peak_kib, 10, "page cache is no spike");
+        assert_eq!((measure(&calm, &killed).peak_kib, measure(&killed, &killed).peak_kib), (128, 0));
     }
 }

@@ -1,5 +1,5 @@
-//! A sample: the usage of a node, its services and its routes in one interval. All values are sums, so
-//! samples merge by addition.
+//! A sample: the usage of a node, its services and its routes in one interval. Except for the peak of
+//! memory, all values are sums, so samples merge by addition.
 //!
 //! These protobuf messages are stored on disk. New fields and values are added at the end, and earlier
 //! versions ignore them.
@@ -77,6 +77,9 @@ pub(super) struct Totals {
     /// Times of the deployments that have brought new tasks.
     #[prost(uint64, repeated, tag = "2")]
     pub(super) deployments: Vec<u64>,
+    /// Highest memory of a single container, in KiB.
+    #[prost(uint64, tag = "3")]
+    pub(super) peak_kib: u64,
 }
 
 /// Index of a sum in [`Totals`]. Gauges, such as memory, are multiplied by their duration, so that they can
@@ -122,6 +125,7 @@ impl Totals {
     }
 
     pub(super) fn add_all(&mut self, other: &Totals) {
+        self.peak_kib = self.peak_kib.max(other.peak_kib);
         for (index, amount) in other.values.iter().enumerate() {
             self.add_at(index, *amount);
         }
@@ -134,7 +138,7 @@ impl Totals {
     pub(super) fn subtract(&self, earlier: &Totals) -> Totals {
         let before = earlier.values.iter().copied().chain(std::iter::repeat(0));
         let values = self.values.iter().zip(before).map(|(now, before)| now.saturating_sub(before));
-        Totals { values: values.collect(), deployments: Vec::new() }
+        Totals { values: values.collect(), ..Totals::default() }
     }
 }
 

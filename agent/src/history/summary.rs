@@ -141,6 +141,7 @@ fn create_point(at: u64, totals: &Totals, millis: u64) -> UsagePoint {
         at,
         cpus: per_second(Value::CpuMicros) as f64 / 1e6,
         memory: per_second(Value::MemoryKibSeconds).saturating_mul(1024),
+        peak_memory: totals.peak_kib.saturating_mul(1024),
         read: per_second(Value::BytesRead),
         written: per_second(Value::BytesWritten),
         received: per_second(Value::BytesReceived),

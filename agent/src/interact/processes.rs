@@ -92,6 +92,7 @@ pub(crate) fn to_usage(stats: Stats) -> Usage {
             throttled: details.throttled_nanos,
         }),
         memory: stats.memory,
+        highest_memory: stats.highest_memory,
         memory_limit: stats.memory_limit.unwrap_or(0),
         pids: stats.pids,
         system_cpu: stats.node_cpu_nanos,

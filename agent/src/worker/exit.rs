@@ -7,7 +7,7 @@ use wharf_runtime::api::{Exit, StopRequest};
 use wharf_units::signal_name;
 
 /// Exit code of a program that SIGKILL has ended.
-const KILLED_CODE: i32 = 128 + libc::SIGKILL;
+pub(crate) const KILLED_CODE: i32 = 128 + libc::SIGKILL;
 
 /// Converts the runtime's exit status to a task's exit status.
 pub(super) fn convert_exit(exit: &Exit) -> TaskExit {

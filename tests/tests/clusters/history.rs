@@ -295,6 +295,7 @@ services:
     );
     cluster.run_ok(&["apply", "--yes", "--detach", "-f", &cluster.write_file("blog.yaml", &blog)]);
     cluster.wait_for_output("--context bob events --action out-of-memory", &["blog/leak.1"]);
+    cluster.wait_for_output("--context bob stats --since 1h --replicas blog", &["PEAK/REPLICA", "16MiB"]);
     assert!(!cluster.run_line("--context ann events --action out-of-memory").contains("blog"));
 
     cluster.kill_agent(1);

@@ -333,6 +333,8 @@ pub struct Stats {
     pub cpu_details: Option<CpuDetails>,
     /// Memory in bytes, without page cache that the kernel can drop immediately.
     pub memory: u64,
+    /// Highest memory in bytes since the start, with all page cache; 0 if the kernel does not record it.
+    pub highest_memory: u64,
     /// Memory limit in bytes, if there is one.
     pub memory_limit: Option<u64>,
     /// Page cache in bytes that the kernel can drop immediately. `memory` does not include it.

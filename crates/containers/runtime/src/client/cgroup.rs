@@ -101,6 +101,7 @@ pub(crate) fn read_stats(host: &HostFacts, cgroup_path: &Path) -> Stats {
         cpu_nanos,
         cpu_details,
         memory: used.saturating_sub(reclaimable),
+        highest_memory: reader.read_number("memory", "memory.max_usage_in_bytes", "memory.peak").unwrap_or(0),
         memory_limit: reader
             .read_number("memory", "memory.limit_in_bytes", "memory.max")
             .filter(|l| *l < UNLIMITED_MEMORY),

@@ -29,6 +29,13 @@ type Column = (&'static str, fn(&UsagePoint) -> String);
 
 const CPU: Column = ("CPU", |point| format!("{:.1}%", point.cpus * 100.0));
 const MEMORY: Column = ("MEMORY", |point| format_bytes(point.memory));
+const PEAK: Column =
+    (
+        "PEAK/REPLICA",
+        |point| {
+            if point.peak_memory == 0 { "-".to_owned() } else { format_bytes(point.peak_memory) }
+        },
+    );
 const READ: Column = ("READ/S", |point| format_bytes(point.read));
 const WRITTEN: Column = ("WRITTEN/S", |point| format_bytes(point.written));
 const RECEIVED: Column = ("RECEIVED/S", |point| format_bytes(point.received));
@@ -45,7 +52,7 @@ fn list_columns(kind: Kind) -> &'static [Column] {
     match kind {
         Kind::Route => &ROUTE_COLUMNS,
         Kind::Node => &[CPU, MEMORY, DISK, READ, WRITTEN, RECEIVED, SENT],
-        _ => &[CPU, MEMORY, READ, WRITTEN, RECEIVED, SENT],
+        _ => &[CPU, MEMORY, PEAK, READ, WRITTEN, RECEIVED, SENT],
     }
 }
 
@@ -206,7 +213,7 @@ fn render_summary(kind: Kind, history: &UsageHistory) -> String {
 }
 
 /// Returns two points. The first has the means of a series, except for the counters of requests, which are
-/// sums. The second has its highest CPU and memory usage.
+/// sums, and for the peak. The second has its highest means of CPU and memory.
 fn summarize(series: &UsageSeries) -> (UsagePoint, UsagePoint) {
     let mut sum = UsagePoint::default();
     let mut highest = UsagePoint::default();
@@ -230,7 +237,13 @@ mod tests {
 
     #[test]
     fn a_summary_has_means_and_highest_values_and_steps_have_their_events() {
-        let point = |at, cpus, memory| UsagePoint { at, cpus, memory, ..UsagePoint::default() };
+        let point = |at, cpus, memory| UsagePoint {
+            at,
+            cpus,
+            memory,
+            peak_memory: memory * 2,
+            ..UsagePoint::default()
+        };
         let name = "a/b".to_owned();
         let points = vec![point(60_000, 0.5, 1024), point(120_000, 1.5, 3072)];
         let marks =
@@ -241,11 +254,11 @@ mod tests {
             |table: String| table.lines().last().unwrap().split_whitespace().collect::<Vec<_>>().join(" ");
         assert_eq!(
             last_row(render_summary(Kind::Service, &history)),
-            "a/b 100.0% 2KiB 0B 0B 0B 0B 150.0% 3KiB 2"
+            "a/b 100.0% 2KiB 6KiB 0B 0B 0B 0B 150.0% 3KiB 2"
         );
         assert_eq!(
             last_row(render_steps(Kind::Service, &history)),
-            "a/b 1970-01-01T00:02:00Z 150.0% 3KiB 0B 0B 0B 0B a/b restarted 2 times"
+            "a/b 1970-01-01T00:02:00Z 150.0% 3KiB 6KiB 0B 0B 0B 0B a/b restarted 2 times"
         );
     }
 }
