@@ -18,6 +18,7 @@ use crate::{
         kept_settings::{keep_allowed_sources, keep_container_settings},
     },
 };
+use wharf_leader::data_effects::apply_command;
 use wharf_model::{Mode, ServiceName, ServiceSpec};
 use wharf_proto::{
     convert::check_service_name,
@@ -77,9 +78,9 @@ pub(super) async fn apply(call: &Call, request: ApplyServiceRequest) -> Result<A
     let refuse = |status| call.record_failure(audit::describe_command(&state, &command), status);
     // With new contents of its secrets or configs, a forced update cannot be told from `wharf restart`.
     if let Some(known) = state.service_named(&service)
-        && known.spec.template.restarted != spec.template.restarted
-        && !spec.template.container.files.is_empty()
         && state.follows_compose(known)
+        && state.find_files_on_full_disk(known).is_some()
+        && apply_command(&state, &command).is_ok_and(|after| state.frees_disk_by_change(known, &after))
     {
         let checked = check_full_disks(call, &command, std::slice::from_ref(&service));
         checked.map_err(|refusal| refuse(name_own_client(&refusal)))?;

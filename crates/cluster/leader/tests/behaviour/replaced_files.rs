@@ -8,9 +8,10 @@ use crate::{
     },
 };
 use std::sync::Arc;
+use wharf_leader::data_effects::apply_command;
 use wharf_model::{
-    FileKind, FileSpec, FileUse, Mode, ReleaseOutcome, Schedule, ServiceName, ServiceSpec, StackSpec,
-    TaskTemplate, Values, ids::Millis, level::Level,
+    FileKind, FileSpec, FileUse, Mode, NodeDescription, ReleaseOutcome, Schedule, ServiceName, ServiceSpec,
+    StackSpec, TaskTemplate, TroubleCause, Values, ids::Millis, level::Level,
 };
 use wharf_replicated::{
     access::{STACK_LABEL, SocketUpdate, record_author},
@@ -202,4 +203,32 @@ fn a_restart_lends_no_rights_to_a_new_content() {
     assert!(check(&world, "deploy:shop").unwrap().contains("secret:key"));
     permit(&mut world, "shop", &["secret:key"]);
     assert_eq!(check(&world, "deploy:shop"), None);
+}
+
+#[test]
+fn a_forced_update_frees_a_full_disk_only_if_it_brings_a_replaced_secret() {
+    let mut world = start(replicated("web:1", 1));
+    let frees_disk = |world: &World, command: Command| {
+        world.state.frees_disk_by_change(world.service(APP), &apply_command(&world.state, &command).unwrap())
+    };
+    let force = |world: &World| {
+        let service = world.service(APP);
+        let mut spec = (*service.spec).clone();
+        spec.template.restarted += 1;
+        spec.template.container.files[0].version.clear();
+        Command::ApplyService { service: get_name(), spec: Arc::new(spec), expected_version: service.version }
+    };
+    assert!(!frees_disk(&world, force(&world)), "the disk has space");
+
+    let node = world.running(APP)[0].node.unwrap();
+    let description = NodeDescription {
+        trouble: "its disk is full".to_owned(),
+        trouble_cause: Some(TroubleCause::Disk),
+        ..(*world.state.node(node).unwrap().description).clone()
+    };
+    world.propose(Command::DescribeNode { node, description }).unwrap();
+    assert!(frees_disk(&world, restart()));
+    assert!(frees_disk(&world, force(&world)));
+    store(&mut world, "shop", "old");
+    assert!(!frees_disk(&world, force(&world)), "the secret has the content that runs");
 }

@@ -52,6 +52,17 @@ impl State {
             })
     }
 
+    /// Returns whether a change, which leads to the state `after`, counts as a restart that may delete the
+    /// files of a task of `service`. A forced update does if it brings the contents of replaced secrets.
+    #[must_use]
+    pub fn frees_disk_by_change(&self, service: &Service, after: &State) -> bool {
+        self.tasks_of(service.id).any(|task| {
+            self.keeps_files(task)
+                && after.may_lose_files_to_full_disk(task)
+                && !self.may_lose_files_to_full_disk(task)
+        })
+    }
+
     /// Returns a task whose files a restart of `service` would delete if they fill the disk of its node.
     #[must_use]
     pub fn find_files_on_full_disk(&self, service: &Service) -> Option<&Task> {
