@@ -6,7 +6,8 @@ use crate::world::{
 };
 use wharf_leader::preview::{Action, preview};
 use wharf_model::{
-    FailureAction, Order, PortMode, RolloutState, ServiceSpec, StackSpec, Task, ids::TaskId, level::Level,
+    FailureAction, Mount, MountKind, Order, PortMode, RolloutState, ServiceSpec, StackSpec, Submounts, Task,
+    VolumeSpec, ids::TaskId, level::Level,
 };
 use wharf_replicated::command::Command;
 
@@ -128,7 +129,7 @@ fn replicas_stay_while_no_node_can_get_a_global_task() {
 #[test]
 fn the_mode_stays_for_writers_of_data_and_at_the_previous_level() {
     let apply = |world: &mut World, spec: ServiceSpec| {
-        let volumes = [("shop_data".to_owned(), wharf_model::VolumeSpec::default())].into();
+        let volumes = [("shop_data".to_owned(), VolumeSpec::default())].into();
         let spec = StackSpec {
             name: "shop".to_owned(),
             services: [("web".to_owned(), spec)].into(),
@@ -147,4 +148,48 @@ fn the_mode_stays_for_writers_of_data_and_at_the_previous_level() {
     apply(&mut world, replicated("web:1", 1)).unwrap();
     let refusal = apply(&mut world, global("web:1")).unwrap_err().to_string();
     assert!(refusal.contains("cannot change its mode: remove it first"), "{refusal}");
+}
+
+#[test]
+fn the_mode_changes_beside_mounts_that_hold_no_data_of_one_task() {
+    let bind = |source: &str| MountKind::Bind {
+        source: source.to_owned(),
+        create_host_path: true,
+        propagation: None,
+        submounts: Submounts::Included,
+    };
+    let volume = || MountKind::Volume { name: Some("shop_data".to_owned()), nocopy: false, subpath: None };
+    for (kind, image, nodes, is_allowed) in [
+        (bind("/var/log"), "web:1", 2, true),
+        (bind("/srv/data"), "web:1", 2, false),
+        (bind("/etc/app"), "web:1", 2, false),
+        (volume(), "web:1", 2, true),
+        (volume(), "web:1", 1, false),
+        (volume(), "postgres:17", 2, false),
+    ] {
+        let mount = Mount { kind, target: "/data".to_owned(), read_only: false };
+        let mut world = World::at_newest_level(nodes);
+        let apply = |world: &mut World, spec: ServiceSpec| {
+            let options = [("type", "nfs"), ("o", "addr=192.0.2.1"), ("device", ":/data")];
+            let options = options.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+            let spec = modify(spec, |spec| spec.template.container.mounts = vec![mount.clone()]);
+            let spec = StackSpec {
+                name: "shop".to_owned(),
+                services: [("web".to_owned(), spec)].into(),
+                volumes: [("shop_data".to_owned(), VolumeSpec { options, ..VolumeSpec::default() })].into(),
+                ..StackSpec::default()
+            };
+            let result = world.request(Command::ApplyStack { spec, expected_version: None });
+            watch(world);
+            result.map(drop).map_err(|refusal| refusal.to_string().contains("cannot change its mode"))
+        };
+        assert_eq!(apply(&mut world, replicated(image, 1)), Ok(()));
+        let expected = if is_allowed { Ok(()) } else { Err(true) };
+        assert_eq!(apply(&mut world, global(image)), expected, "{mount:?} of {image} on {nodes} nodes");
+        if is_allowed {
+            expect_end(&world, RolloutState::Completed, 2);
+            assert_eq!(apply(&mut world, replicated(image, 1)), Ok(()));
+            expect_end(&world, RolloutState::Completed, 1);
+        }
+    }
 }

@@ -1,13 +1,17 @@
 //! Decides whether an update may change the mode of a service.
 //!
-//! A server can change between replicated and global, unless it has data: the tasks of both modes run side by
-//! side for a while, and a replica could not tell which of the nodes' copies is its own.
+//! A server can change between replicated and global, unless it has data of its own: the tasks of both modes
+//! run side by side for a while, and a replica could not tell which of the nodes' copies is its own. Mounts
+//! that hold no data are no obstacle, and neither is a shared volume that several tasks write anyway.
 
 use crate::{
+    databases::runs_database_server,
     replay,
-    state::{Rejection, RejectionKind, State},
+    state::{Candidate, Rejection, RejectionKind, State, check_placement_rules},
 };
-use wharf_model::{DesiredState, Service, ServiceSpec, level::Level};
+use wharf_model::{
+    ContainerSpec, DesiredState, Mode, Mount, MountKind, Service, ServiceSpec, Slot, level::Level,
+};
 
 /// Rejects a `wanted` spec whose mode the service cannot get.
 pub(super) fn check(state: &State, service: &Service, wanted: &ServiceSpec) -> Result<(), Rejection> {
@@ -19,7 +23,7 @@ pub(super) fn check(state: &State, service: &Service, wanted: &ServiceSpec) -> R
     let cause = if is_fixed {
         ""
     } else if may_switch && passes_data_on(state, service, wanted) {
-        " while it writes data, because a global service has separate data on each node"
+        " while it writes data, because the tasks of both modes would write it at once, or leave some behind"
     } else {
         return Ok(());
     };
@@ -42,14 +46,48 @@ fn passes_data_on(state: &State, service: &Service, wanted: &ServiceSpec) -> boo
     if switches && service.has_image_volumes(&next.container) && !is_return() {
         return true;
     }
+    let shares =
+        || !switches || [&*service.spec, wanted].iter().any(|spec| has_several_tasks(state, service, spec));
+    let writes = |container: &ContainerSpec| {
+        let may_share = || !runs_database_server(container) && shares();
+        container.mounts.iter().any(|mount| holds_own_data(state, mount, may_share))
+    };
     // An earlier change of the mode may not have ended.
     let has_former_writer = || {
         state.tasks_of(service.id).any(|task| {
             let is_gone = task.is_final() && task.desired == DesiredState::Remove;
             !task.slot.fits(wanted.mode)
                 && !is_gone
-                && state.template_of(task).is_some_and(|template| template.container.writes_data())
+                && state.template_of(task).is_some_and(|template| writes(&template.container))
         })
     };
-    next.container.writes_data() && ((switches && present.container.writes_data()) || has_former_writer())
+    writes(&next.container) && ((switches && writes(&present.container)) || has_former_writer())
+}
+
+/// Returns whether a mount writes data that is on one node, or that only one task may write.
+fn holds_own_data(state: &State, mount: &Mount, may_share: impl FnOnce() -> bool) -> bool {
+    if !mount.holds_writable_data() {
+        return false;
+    }
+    match &mount.kind {
+        MountKind::Bind { .. } => mount.find_writable_directory().is_some(),
+        MountKind::Volume { name: Some(name), .. } => state.volume(name).is_none_or(|volume| {
+            let is_shared = volume.spec.is_network_file_system();
+            volume.spec.can_hold_data() && !(is_shared && may_share())
+        }),
+        _ => true,
+    }
+}
+
+/// Returns whether a spec of the service asks for more than one task.
+fn has_several_tasks(state: &State, service: &Service, spec: &ServiceSpec) -> bool {
+    if let Mode::Replicated { replicas } = spec.mode {
+        return replicas > 1;
+    }
+    let mut matching = state.nodes().filter(|node| {
+        let candidate =
+            Candidate { template: &spec.template, service: service.id, slot: Slot::Node(node.id) };
+        check_placement_rules(candidate, node).is_ok()
+    });
+    matching.nth(1).is_some()
 }
