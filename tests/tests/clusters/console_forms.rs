@@ -55,6 +55,14 @@ fn follow_repository(cluster: &Cluster, console: &Console<'_>) {
     call_webhook();
     wait_for_deployment(&second);
     cluster.wait_for_running("shop/web", 2, 60);
+
+    assert_eq!(
+        console.post("add-source", &["name=private", &format!("url={}", server.http_url("shop"))]),
+        ""
+    );
+    let read = || console.read("source?name=private");
+    let page = wait_until("the server refuses", 60, read, |page| page.contains("needs a valid token"));
+    assert!(page.contains("enter it as &quot;Token&quot;") && !page.contains("--token-file"), "{page}");
 }
 
 fn save_through_sftp(cluster: &Cluster, console: &Console<'_>) {

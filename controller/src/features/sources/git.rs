@@ -353,14 +353,15 @@ Ok(Ok(Exit::Failure { errors })) => Err(AttemptError::Transient(self.explain(rem
             )
         } else if has("could not read Username") || has("Authentication failed") || has("returned error: 403")
         {
-            format!(
-                "the server needs a valid token, or has no such repository; enter it as \"Token\" in the console, or run: wharf source set {name} --token-file FILE"
-            )
+            // All clients show this stored text, so it names the setting and not an option.
+            "the server needs a valid token, or has no such repository; enter it as \"Token\" in the source's \
+             settings (see also: wharf source set --help)"
+                .to_owned()
         } else if has("SSL certificate") || has("verification failed") {
             // The texts are the messages of curl with OpenSSL and with GnuTLS.
-            format!(
-                "the server's certificate is not trusted, or has expired; for an authority of your own, enter its certificate under \"More settings\" in the console, or run: wharf source set {name} --ca-file FILE"
-            )
+            "the server's certificate is not trusted, or has expired; for an authority of your own, enter its \
+             certificate under \"More settings\" of the source (see also: wharf source set --help)"
+                .to_owned()
         } else if has("returned error: 30") {
             "the server redirects; use the address that it shows for cloning, usually with .git".to_owned()
         } else {
