@@ -6,7 +6,7 @@ mod ceph;
 
 use ceph::{ACCESS_KEY, S3Server, SECRET_KEY};
 use std::{fs, path::Path, process::Command};
-use wharf_tests::{Cluster, Options, directory_contains, import_busybox};
+use wharf_tests::{Cluster, Console, Options, directory_contains, import_busybox};
 
 /// Address of the server. It is in the node's own network namespace, so the port is free.
 const SERVER: &str = "127.0.0.1:9443";
@@ -65,6 +65,7 @@ secrets: {{word: {{file: ./word}}, access: {{file: ./access}}, secret: {{file: .
     cluster.run_line("volume check shop_data");
     assert_eq!(cluster.run_line("volume backups --stack shop -o name").lines().count(), 1);
     check_cluster_repository(&cluster);
+    check_console_form(&cluster);
     assert!(!directory_contains(Path::new(&cluster.path("a1")), SECRET_KEY));
     assert!(!cluster.read_log("a1").contains(SECRET_KEY) && !cluster.read_log("c1").contains(SECRET_KEY));
 }
@@ -86,5 +87,26 @@ fn check_cluster_repository(cluster: &Cluster) {
     let remedy = "node label a1 wharf.trusted=true";
     cluster.expect_refusal("volume backup plain", &format!("wharf {remedy}"));
     cluster.run_line(remedy);
+    cluster.run_line("volume backup plain");
+}
+
+/// The console's form sets the same repository again, with keys that a user has pasted.
+fn check_console_form(cluster: &Cluster) {
+    let console = Console::open(cluster);
+    let submit = |secret_key: &str| {
+        let fields = [
+            "kind=s3",
+            &format!("s3=https://{SERVER}/backups/cluster"),
+            &format!("access_key={ACCESS_KEY}"),
+            &format!("secret_key= {secret_key} "),
+            "password=correct horse battery",
+            "repeated=correct horse battery",
+        ];
+        console.post("set-repository", &fields)
+    };
+    let refusal = submit("");
+    assert!(refusal.contains("enter the access key and the secret key"), "{refusal}");
+    let answer = submit(SECRET_KEY);
+    assert!(answer.contains("The repository works"), "{answer}");
     cluster.run_line("volume backup plain");
 }

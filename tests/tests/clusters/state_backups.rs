@@ -247,15 +247,37 @@ fn check_schedule(cluster: &Cluster, options: &str) {
     cluster.write_file("password", PASSWORD);
 }
 
+/// The manual's command restores the checked backup, even if a lost node has left a later attempt.
+fn check_manual_restore(cluster: &Cluster, password: &str) {
+    // An attempt lacks the tag of its volume. It goes to a copy, so that later steps do not find it.
+    let (original, repository) =
+        (cluster.path("repository/volumes/shop_data"), cluster.path("repository/copy"));
+    assert!(Command::new("cp").args(["-a", &original, &repository]).status().expect("run cp").success());
+    let mut restic = Command::new("restic");
+    restic.args(["--no-cache", "--repo", &repository, "backup", "--tag", "attempt=0"]);
+    let stored =
+        restic.arg(cluster.write_file("mixed", "two moments")).env("RESTIC_PASSWORD", password).output();
+    assert!(stored.as_ref().is_ok_and(|output| output.status.success()), "{stored:?}");
+
+    let manual = include_str!("../../../docs/backups.md");
+    let line =
+        manual.lines().find(|line| line.starts_with("    restic ")).expect("the manual has the command");
+    let words = line.split_whitespace().skip_while(|word| *word != "restore");
+    let target = cluster.path("by-hand");
+    let args = words.take_while(|word| *word != "--target").chain(["--target", target.as_str()]);
+    let restored = run_restic(cluster, "copy", password, &Vec::from_iter(args));
+    assert!(restored.status.success(), "{restored:?}");
+    fs::remove_dir_all(repository).expect("remove the copy");
+    assert_eq!(fs::read_to_string(format!("{target}/_data/orders")).expect("the file is restored"), "shop\n");
+}
+
 /// The passwords that nodes get open only their own section, and do not reveal the state.
 fn check_passwords(cluster: &Cluster) {
     let password = cluster.run_line(&format!(
         "backup --restic-password shop_data --password-file {}",
         cluster.path("password")
     ));
-    let orders =
-        run_restic(cluster, "volumes/shop_data", password.trim(), &["dump", "latest", "/_data/orders"]);
-    assert_eq!(orders.stdout, b"shop\n", "{orders:?}");
+    check_manual_restore(cluster, password.trim());
     for (section, password) in [("state", password.trim()), ("volumes/shop_data", STATE_PASSWORD)] {
         let refused = run_restic(cluster, section, password, &["snapshots"]);
         assert!(String::from_utf8_lossy(&refused.stderr).contains("wrong password"), "{refused:?}");
