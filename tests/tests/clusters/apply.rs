@@ -118,6 +118,11 @@ fn plans_list_changes_in_the_terms_of_the_file() {
     cluster.apply(&mode("replicated"));
     let output = cluster.apply(&mode("global"));
     assert!(output.contains("replaces 1 task") && !output.contains(" of 3 "), "{output}");
+    // An agent starts a writer only after that of the former mode has ended.
+    for name in ["replicated", "global"] {
+        let file = mode(name).replace("name: mode", "name: collector");
+        cluster.apply(&file.replace("deploy:", "volumes: ['/var/log:/logs'], deploy:"));
+    }
 
     // The plan lists changed ports, secrets and durations as in the Compose file.
     let app = |port: u16, secret: &str, grace: &str| {

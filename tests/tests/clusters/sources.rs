@@ -429,7 +429,7 @@ fn a_repository_over_https_needs_the_authority_of_its_server() {
     let token = server.token_file();
     cluster.run_line(&format!("source add library {url} --token-file {token} --detach"));
     let show = || cluster.run_line("source show library");
-    wait_until("the certificate is refused", 60, show, |shown| shown.contains("--ca-file FILE"));
+    wait_until("the certificate is refused", 60, show, |shown| shown.contains("is not trusted"));
     cluster.expect_refusal(&format!("source set library --ca-file {token}"), "no certificate");
     cluster.run_line(&format!("source set library --ca-file {certificate} --detach"));
     wait_until("the commit is downloaded", 60, show, |shown| shown.contains("has no Compose file"));

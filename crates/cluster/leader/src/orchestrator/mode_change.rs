@@ -3,6 +3,7 @@
 //!
 //! 1. The slots of the new mode are added in batches, by the settings of the update.
 //! 2. If new tasks only lack the ports or the capacity of former ones, these stop, one batch at a time.
+//!    A former writer also stops for a new one on its node, whose agent never runs both.
 //! 3. When the rollout has completed, the former slots are removed.
 //!
 //! A rollback is the same change in the other direction, and finds most of its tasks running.
@@ -14,6 +15,7 @@ use super::{
     replacement::is_serving,
     restart, rollout,
 };
+use std::collections::BTreeSet;
 use wharf_model::{DesiredState, Mode, Order, Slot, StopReason, Task, TaskState};
 use wharf_replicated::feasibility::{Candidate, Locations, Reason, check_feasibility};
 
@@ -54,6 +56,9 @@ pub(super) fn reconcile<'a>(
     let batch = own.iter().filter(|slot| is_in_batch(context, slot, changes)).count();
     let is_held = context.is_update_held();
     let former: Vec<&Task> = former.iter().flat_map(SlotTasks::wanted).map(|task| &**task).collect();
+    if !is_held {
+        stop_former_writers(context, &own, &former, changes);
+    }
     let new_tasks = || own.iter().flat_map(|slot| &slot.tasks).copied().map(|task| &**task);
     let may_make_room = batch == 0 && !is_held && !is_making_room;
     let works = |task: &Task| is_serving(context, task) || task.status.state == TaskState::Complete;
@@ -123,6 +128,25 @@ impl ModeChange<'_> {
             }
         }
         obstacles
+    }
+}
+
+/// Stops the former writers on the nodes that have got a new one. Only the first attempts of a slot count,
+/// or a failing replica could stop the former tasks of one node after the other.
+fn stop_former_writers(
+    context: &Context<'_>,
+    own: &[SlotTasks<'_>],
+    former: &[&Task],
+    changes: &mut ReconciliationBuilder,
+) {
+    let writes = |task: &Task| context.service.writes_data(task.template_version);
+    let untried = own.iter().filter(|slot| !slot.tasks.iter().any(|task| restart::ended_by_itself(task)));
+    let writers = untried.flat_map(SlotTasks::wanted).filter(|task| writes(task));
+    let nodes = BTreeSet::from_iter(writers.filter_map(|task| task.node));
+    for task in former {
+        if writes(task) && task.node.is_some_and(|node| nodes.contains(&node)) {
+            changes.set_desired(task, DesiredState::Shutdown);
+        }
     }
 }
 

@@ -4,6 +4,7 @@ use crate::world::{
     World,
     spec::{global, host_port, modify, replicated, update_config, with_volume},
 };
+use std::collections::BTreeSet;
 use wharf_leader::preview::{Action, preview};
 use wharf_model::{
     FailureAction, Mount, MountKind, Order, PortMode, RolloutState, ServiceSpec, StackSpec, Submounts, Task,
@@ -180,6 +181,11 @@ fn the_mode_changes_beside_mounts_that_hold_no_data_of_one_task() {
                 ..StackSpec::default()
             };
             let result = world.request(Command::ApplyStack { spec, expected_version: None });
+            world.run_for(1_000);
+            // An agent would not start the second one.
+            let wanted = Vec::from_iter(world.tasks(WEB).into_iter().filter(Task::is_wanted));
+            let nodes = BTreeSet::from_iter(wanted.iter().map(|task| task.node));
+            assert_eq!(nodes.len(), wanted.len(), "a node has writers of both modes");
             watch(world);
             result.map(drop).map_err(|refusal| refusal.to_string().contains("cannot change its mode"))
         };

@@ -91,7 +91,9 @@ impl VolumeSpec {
         option("type") != "tmpfs" && !is_read_only && !is_system_path
     }
 
-    fn is_network_file_system(&self) -> bool {
+    /// Returns whether each node mounts the volume from a file server.
+    #[must_use]
+    pub fn is_network_file_system(&self) -> bool {
         if !self.driver.is_empty() {
             return false;
         }

@@ -49,8 +49,10 @@ fn passes_data_on(state: &State, service: &Service, wanted: &ServiceSpec) -> boo
     let shares =
         || !switches || [&*service.spec, wanted].iter().any(|spec| has_several_tasks(state, service, spec));
     let writes = |container: &ContainerSpec| {
-        let may_share = || !runs_database_server(container) && shares();
-        container.mounts.iter().any(|mount| holds_own_data(state, mount, may_share))
+        if runs_database_server(container) {
+            return container.writes_data();
+        }
+        container.mounts.iter().any(|mount| holds_own_data(state, mount, shares))
     };
     // An earlier change of the mode may not have ended.
     let has_former_writer = || {
