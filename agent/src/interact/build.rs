@@ -13,7 +13,7 @@ use std::io::{self, Write};
 use tokio::sync::mpsc;
 use tonic::Code;
 use tonic::codegen::Bytes;
-use wharf_build::context::store::IncomingFile;
+use wharf_build::context::store::{FileStore, IncomingFile, MAX_SMALL_SIZE};
 use wharf_build::context::{ContextManifest, Entry, MAX_FILES, ManifestError};
 use wharf_build::dockerfile::{Dockerfile, DockerfileError};
 use wharf_build::exec::{BuildError, BuildSpec, Builder, BuiltImage, CacheExport, Event};
@@ -34,6 +34,8 @@ use super::{InteractionResult, invalid_request, refusal};
 
 /// Largest number of platforms of an image. They are built in parallel.
 const MAX_PLATFORMS: usize = 16;
+/// Largest number of small files that are stored together, because each write changes threads.
+const FILES_PER_WRITE: usize = 32;
 
 /// Builds an image for a client. `limits` says which image names the user may write.
 pub(super) async fn build(
@@ -266,14 +268,28 @@ impl BuildConnection<'_> {
             self.send_message(&Message::MissingContents(batch.to_vec())).await?;
         }
         self.send_message(&Message::EndOfMissingContents).await?;
+        let mut small_files = Vec::new();
         for (digest, size) in missing {
-            self.receive_file(builder, digest, size).await?;
+            self.receive_file_header(digest, size).await?;
+            if size > MAX_SMALL_SIZE {
+                self.receive_large_file(builder.files(), digest, size).await?;
+                continue;
+            }
+            let mut content = Vec::new();
+            while (content.len() as u64) < size {
+                content.extend(self.receive_data(size - content.len() as u64).await?);
+            }
+            small_files.push((digest, content));
+            if small_files.len() == FILES_PER_WRITE {
+                store_small_files(builder.files(), std::mem::take(&mut small_files)).await?;
+            }
         }
+        store_small_files(builder.files(), small_files).await?;
         Ok((main, additional))
     }
 
-    /// Receives a file of the build context, and stores it if it is the expected one.
-    async fn receive_file(&mut self, builder: &Builder, digest: Digest, size: u64) -> Result<(), Refusal> {
+    /// Receives the beginning of a file of the build context, and checks that it is the expected one.
+    async fn receive_file_header(&mut self, digest: Digest, size: u64) -> Result<(), Refusal> {
         let Message::Content(sent, length) = self.next().await? else {
             return Err(refusal(Code::InvalidArgument, "a file of the build context is missing"));
         };
@@ -283,19 +299,33 @@ impl BuildConnection<'_> {
                 "the client sent another file of the build context than expected",
             ));
         }
-        let write_error =
-            |e: io::Error| precondition_failed(format!("cannot store a file of the build context: {e}"));
-        let mut incoming: IncomingFile = builder.files().create_file().map_err(write_error)?;
+        Ok(())
+    }
+
+    /// Receives the next part of a file, of which `remaining` bytes are missing.
+    async fn receive_data(&mut self, remaining: u64) -> Result<Vec<u8>, Refusal> {
+        let Message::Data(bytes) = self.next().await? else {
+            return Err(refusal(Code::InvalidArgument, "a file of the build context is incomplete"));
+        };
+        if bytes.len() as u64 > remaining {
+            return Err(refusal(
+                Code::InvalidArgument,
+                "a file of the build context is longer than announced",
+            ));
+        }
+        Ok(bytes)
+    }
+
+    /// Receives a content, and writes it to the store while it arrives.
+    async fn receive_large_file(
+        &mut self,
+        files: &FileStore,
+        digest: Digest,
+        size: u64,
+    ) -> Result<(), Refusal> {
+        let mut incoming: IncomingFile = files.create_file().map_err(write_error)?;
         while incoming.size() < size {
-            let Message::Data(bytes) = self.next().await? else {
-                return Err(refusal(Code::InvalidArgument, "a file of the build context is incomplete"));
-            };
-            if incoming.size() + bytes.len() as u64 > size {
-                return Err(refusal(
-                    Code::InvalidArgument,
-                    "a file of the build context is longer than announced",
-                ));
-            }
+            let bytes = self.receive_data(size - incoming.size()).await?;
             incoming = run_blocking(move || -> Result<_, Refusal> {
                 incoming.write_all(&bytes).map_err(write_error)?;
                 Ok(incoming)
@@ -304,6 +334,19 @@ impl BuildConnection<'_> {
         }
         run_blocking(move || incoming.commit(Some(&digest)).map(drop).map_err(write_error)).await
     }
+}
+
+async fn store_small_files(files: &FileStore, contents: Vec<(Digest, Vec<u8>)>) -> Result<(), Refusal> {
+    let files = files.clone();
+    run_blocking(move || {
+        contents.iter().try_for_each(|(digest, content)| files.insert(digest, content)).map_err(write_error)
+    })
+    .await
+}
+
+#[allow(clippy::needless_pass_by_value, reason = "map_err passes errors by value")]
+fn write_error(error: io::Error) -> Refusal {
+    precondition_failed(format!("cannot store a file of the build context: {error}"))
 }
 
 impl BuildClient for BuildConnection<'_> {

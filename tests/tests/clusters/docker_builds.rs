@@ -4,6 +4,7 @@ use std::{
     fs,
     path::{Path, PathBuf},
     process::{Command, Stdio},
+    time::{Duration, SystemTime},
 };
 use wharf_tests::{Cluster, Docker, Options, import_busybox, wait_until};
 
@@ -53,6 +54,38 @@ fn build_with_docker(cluster: &Cluster, docker: &Docker, name: &str, base: &str)
     let (code, output) = docker.run_err(&["build", "--progress", "plain", &context]);
     assert_eq!(code, 1, "{output}");
     assert!(output.contains("to the client") && output.contains("failed with exit code 7"), "{output}");
+}
+
+/// Repeats a build, which transfers only the files that may have changed.
+fn rebuild_with_docker(cluster: &Cluster, docker: &Docker, name: &str, base: &str) {
+    let dockerfile = format!("FROM {base}\nCOPY d /d\nCMD cat /d/changed /d/fixed /d/same /d/same-link\n");
+    let large = "x".repeat(300_000);
+    let files = [("Dockerfile", dockerfile.as_str()), ("d/large", large.as_str()), ("d/same", "s")];
+    let context = create_directory(cluster, &format!("{name}-rebuilt"), &files);
+    let path = |file: &str| Path::new(&context).join("d").join(file);
+    fs::hard_link(path("same"), path("same-link")).expect("a link can be created");
+    let write_files = |text: &str| {
+        fs::write(path("changed"), text).expect("a file can be written");
+        // This file keeps its size and its time, as after the unpacking of a reproducible archive.
+        fs::write(path("fixed"), text).expect("a file can be written");
+        let fixed = fs::File::open(path("fixed")).expect("the file exists");
+        fixed.set_modified(SystemTime::UNIX_EPOCH + Duration::from_secs(1000)).expect("the time can be set");
+    };
+    // Returns the line with the numbers of files, which is missing if all files were transferred.
+    let build = |tag: &str, extra: &[&str]| {
+        let output = docker
+            .run(&[&["build", "--progress", "plain", "-t", tag][..], extra, &[context.as_str()]].concat());
+        let progress = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{progress}");
+        progress.lines().find_map(|line| Some(line.split_once("files: ")?.1.trim().to_owned()))
+    };
+    write_files("1");
+    assert_eq!(build("again:1", &[]), None);
+    assert_eq!(build("again:1", &[]).as_deref(), Some("1 transferred, 4 unchanged"));
+    write_files("2");
+    assert_eq!(build("again:2", &[]).as_deref(), Some("2 transferred, 3 unchanged"));
+    assert_eq!(docker.run_ok(&["run", "--rm", "again:2"]), "22ss");
+    assert_eq!(build("again:2", &["--no-cache"]), None);
 }
 
 /// Cancels a build, which ends its command.
@@ -105,6 +138,7 @@ fn images_are_built_with_buildkit() {
     for (name, docker) in [("node", cluster.docker_on_node(0)), ("cluster", cluster.docker())] {
         let docker = docker.with_buildkit();
         build_with_docker(&cluster, &docker, name, &base);
+        rebuild_with_docker(&cluster, &docker, name, &base);
         cancel_build(&cluster, &docker, name, &base);
         build_with_compose(&cluster, &docker, name, &base);
     }

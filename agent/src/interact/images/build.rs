@@ -1,6 +1,6 @@
 //! Builds images for `docker build`. The steps are:
 //!
-//! 1. Receive each build context as a tar archive (`context`).
+//! 1. Receive each build context as a tar archive, which can refer to stored contents (`context`).
 //! 2. Create the build graph, and resolve the names of its images (`resolve`).
 //! 3. Ask an interactive client for the credentials, secrets and SSH agents that the build needs (`grants`).
 //!    Clients of BuildKit are interactive; clients of Docker's classic builder are not.
@@ -36,12 +36,15 @@ impl Action<'_> {
     /// Builds an image, and stores it with its names or sends it to the client.
     pub(super) async fn build(&self, request: BuildImage, client: &mut ClientFrames) -> ImageResult {
         let names = parse_names(&request.names)?;
-        let context = self.receive_context(&request, request.dockerfile_text.as_deref(), client).await?;
+        let stored = self.answer_offer(&request, client).await?;
+        let context = self
+            .receive_context(&request, request.dockerfile_text.as_deref(), stored.clone(), client)
+            .await?;
         let mut contexts = BTreeMap::new();
         for name in &request.contexts {
             // Only the main context has a Dockerfile. Passing an empty one keeps `receive_context` from
             // looking for it in the archive.
-            let additional = self.receive_context(&request, Some(""), client).await?;
+            let additional = self.receive_context(&request, Some(""), stored.clone(), client).await?;
             contexts.insert(name.clone(), additional.files);
         }
         let ResolvedBuild { graph, remote_images, instructions } =

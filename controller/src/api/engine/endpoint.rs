@@ -23,7 +23,7 @@ use crate::{
     base::clock,
     core::Core,
 };
-use wharf_engine::{Engine, Scope, refuse_connection, serve_connection};
+use wharf_engine::{DigestCache, Engine, Scope, refuse_connection, serve_connection};
 use wharf_identity::{CredentialsCell, Identity, IdentityError, Peer, Role};
 use wharf_model::{docker_socket::CLUSTER_SOCKET, ids::TaskId};
 use wharf_replicated::access::Rights;
@@ -44,6 +44,8 @@ pub(crate) struct Endpoint {
     admins: Arc<Engine>,
     /// Engines of all other clients, so that none sees what belongs to another.
     users: Mutex<HashMap<ClientKey, UserEngine>>,
+    /// Files of earlier builds. They outlive idle engines, and admins do not share them.
+    digests: DigestCache,
 }
 
 /// What distinguishes clients that must not share an engine.
@@ -75,7 +77,14 @@ impl Endpoint {
     ) -> Result<Self, IdentityError> {
         let admin = Identity::new(&cell.get().identity().cluster, Role::Admin, SOCKET_ADMIN_ID)?;
         let admins = create_engine(&channel, &Caller::from_peer(Peer::local(admin.clone())));
-        Ok(Endpoint { core, channel, admin, admins, users: Mutex::default() })
+        Ok(Endpoint {
+            core,
+            channel,
+            admin,
+            admins,
+            users: Mutex::default(),
+            digests: DigestCache::default(),
+        })
     }
 
     /// Returns the caller for the controller's own socket, which only root can open.
@@ -117,7 +126,10 @@ impl Endpoint {
         // This reference is held until the connection ends, which tells `forget_idle_clients` that the engine
         // is in use.
         let shared_engine = self.find_engine(&caller, &actor);
-        let engine = shared_engine.with_headers(create_headers(&caller), caller.container());
+        // The name tells the containers of an account apart, and admins without an account.
+        let user = format!("{} {}", actor.account.as_deref().unwrap_or_default(), actor.name);
+        let digests = self.digests.for_user(user.into());
+        let engine = shared_engine.with_headers(create_headers(&caller), caller.container(), digests);
         let check = RightsCheck::new(self.core.clone(), caller, actor.rights);
         serve_connection(engine, CheckedConnection::new(stream, check)).await;
         drop(shared_engine);

@@ -7,6 +7,7 @@
 //!
 //! * `options`, `output`: convert the settings of a build
 //! * `build`: runs a build on a node; `archive`: encodes what the node receives; `push`: pushes the image
+//! * `context`: passes the changed files of the client to the node; `digests`: recognizes the others
 //! * `files`, `grants`, `ssh`, `export`: calls to the client, for its files, credentials, secrets and SSH
 //!   agents, and for the result
 //! * `jobs`, `progress`: builds of clients, with their steps; `results`: images that other builds use
@@ -15,7 +16,9 @@
 
 mod archive;
 mod build;
+mod context;
 mod control;
+mod digests;
 mod export;
 mod files;
 mod frontend;
@@ -56,8 +59,9 @@ use control::ControlService;
 use frontend::FrontendService;
 use jobs::Jobs;
 use post_build::Uploads;
-use sessions::{ID_HEADER, Sessions};
+use sessions::{ID_HEADER, Sessions, read_shared_key};
 
+pub use digests::DigestCache;
 pub(crate) use post_build::{build_by_post, cancel_by_post};
 
 /// Messages and services of BuildKit, generated from `buildkit/proto/*.proto`.
@@ -111,8 +115,9 @@ pub(crate) async fn route(engine: &Arc<Engine>, mut call: Call) -> Reply {
     } else {
         let id = call.headers.get(ID_HEADER).and_then(|id| id.to_str().ok()).unwrap_or_default().to_owned();
         reject_if(id.is_empty(), format_args!("the header {ID_HEADER} is missing"))?;
+        let shared_key = read_shared_key(&call.headers);
         tokio::spawn(async move {
-            if let Err(error) = serve_session(&engine, &id, upgrade).await {
+            if let Err(error) = serve_session(&engine, &id, shared_key, upgrade).await {
                 tracing::debug!(%error, "session ended");
             }
         });
@@ -143,7 +148,12 @@ async fn serve_builds(engine: Arc<Engine>, upgrade: OnUpgrade) -> Result<(), hyp
 }
 
 /// Keeps the session of a client until it disconnects.
-async fn serve_session(engine: &Engine, id: &str, upgrade: OnUpgrade) -> Result<(), ApiError> {
+async fn serve_session(
+    engine: &Engine,
+    id: &str,
+    shared_key: Option<String>,
+    upgrade: OnUpgrade,
+) -> Result<(), ApiError> {
     let connection = upgrade.await.map_err(|error| ApiError::invalid(error.to_string()))?;
-    engine.buildkit.sessions.serve(id, connection).await
+    engine.buildkit.sessions.serve(id, shared_key, connection).await
 }

@@ -12,7 +12,13 @@ use wharf_model::ids::TaskId;
 use wharf_proto::kinds::FromObject;
 use wharf_proto::v1::GetRequest;
 
-use crate::{buildkit::BuildKit, error::ApiError, events::Events, exec::Execs, volumes::Mountpoints};
+use crate::{
+    buildkit::{BuildKit, DigestCache},
+    error::ApiError,
+    events::Events,
+    exec::Execs,
+    volumes::Mountpoints,
+};
 
 /// Returns a connection whose calls have these headers. They tell the control API for which client the
 /// endpoint calls it.
@@ -39,6 +45,8 @@ pub struct Engine {
     transport: Transport,
     /// Task of the client, if that is a container which has mounted the socket.
     pub(crate) client_task: Option<TaskId>,
+    /// Digests of the files that the client has sent for earlier builds.
+    pub(crate) digests: DigestCache,
     shared: Arc<SharedState>,
 }
 
@@ -91,15 +99,26 @@ impl Engine {
             scope,
             socket: socket.to_owned(),
         };
-        Arc::new(Engine { transport, client_task: None, shared: Arc::new(shared) })
+        Arc::new(Engine {
+            transport,
+            client_task: None,
+            digests: DigestCache::default(),
+            shared: Arc::new(shared),
+        })
     }
 
     /// Returns an endpoint for another client. It shares all state with this one, but its calls to the
-    /// control API have other headers. `client_task` is set if the client is a container.
+    /// control API have other headers. `client_task` is set if the client is a container. `digests` must be
+    /// the view of this client.
     #[must_use]
-    pub fn with_headers(&self, headers: HeaderMap, client_task: Option<TaskId>) -> Arc<Self> {
+    pub fn with_headers(
+        &self,
+        headers: HeaderMap,
+        client_task: Option<TaskId>,
+        digests: DigestCache,
+    ) -> Arc<Self> {
         let transport = add_headers(&self.channel, headers);
-        Arc::new(Engine { transport, client_task, shared: self.shared.clone() })
+        Arc::new(Engine { transport, client_task, digests, shared: self.shared.clone() })
     }
 
     /// Returns a client of the control API.

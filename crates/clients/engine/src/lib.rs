@@ -43,6 +43,7 @@ mod times;
 mod version;
 mod volumes;
 
+pub use buildkit::DigestCache;
 pub use channel::local_channel;
 pub use containers::{LogSource, check_log_option};
 pub use engine::{Engine, Scope};

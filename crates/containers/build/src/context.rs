@@ -3,6 +3,7 @@
 //! The client creates the list (module `scan`). The node validates it, and keeps the contents by digest
 //! (module `store`), so the client uploads only the contents that the node does not have yet.
 
+pub mod archive;
 pub mod scan;
 pub mod store;
 

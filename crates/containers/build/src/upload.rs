@@ -13,7 +13,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, anyhow};
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use tokio::sync::mpsc;
 use wharf_image::{Digest, Platform};
 
@@ -119,12 +119,15 @@ impl<F: Send> Upload<F> {
                 }
             }
         }
+        // Small files share frames, because each frame costs the controller and the node a message.
+        let mut pending = BytesMut::new();
         for digest in missing_digests {
             let Some((path, size)) = paths.get(&digest) else {
                 return Err(anyhow!("the node requested {digest}, which is not in the build context"));
             };
-            self.send_file(digest, path, *size).await?;
+            self.send_file(digest, path, *size, &mut pending).await?;
         }
+        self.send_bytes(pending.freeze()).await;
         // Keep the stream open until the node has finished. Its end would mean that this client has exited.
         loop {
             tokio::select! {
@@ -134,9 +137,9 @@ impl<F: Send> Upload<F> {
         }
     }
 
-    async fn send_file(&self, digest: Digest, path: &Path, size: u64) -> Result<()> {
+    async fn send_file(&self, digest: Digest, path: &Path, size: u64, pending: &mut BytesMut) -> Result<()> {
         let failed = |error: std::io::Error| anyhow!("cannot read {}: {error}", path.display());
-        self.send(&Message::Content(digest, size)).await?;
+        self.queue(&Message::Content(digest, size), pending).await?;
         let mut file = std::fs::File::open(path).map_err(failed)?;
         // The file may have changed since its digest was calculated, such as a log to which another program
         // writes.
@@ -164,20 +167,31 @@ impl<F: Send> Upload<F> {
             if remaining == 0 && hasher.clone().finish() != digest {
                 return Err(changed());
             }
-            self.send(&Message::Data(chunk)).await?;
+            self.queue(&Message::Data(chunk), pending).await?;
         }
         Ok(())
     }
 
+    /// Appends a message to `pending`, and sends the frames that are full.
+    async fn queue(&self, message: &Message, pending: &mut BytesMut) -> Result<()> {
+        pending.extend_from_slice(&message.encode()?);
+        let full = pending.len() - pending.len() % self.frame_size;
+        self.send_bytes(pending.split_to(full).freeze()).await;
+        Ok(())
+    }
+
     async fn send(&self, message: &Message) -> Result<()> {
-        let bytes = Bytes::from(message.encode()?);
+        self.send_bytes(Bytes::from(message.encode()?)).await;
+        Ok(())
+    }
+
+    async fn send_bytes(&self, bytes: Bytes) {
         for start in (0..bytes.len()).step_by(self.frame_size) {
             let chunk = bytes.slice(start..bytes.len().min(start + self.frame_size));
             if self.sender.send((self.create_frame)(chunk)).await.is_err() {
                 // The session has ended. The receiving side reports the reason.
-                return Ok(());
+                return;
             }
         }
-        Ok(())
     }
 }

@@ -6,7 +6,7 @@ mod save;
 
 use thiserror::Error;
 
-pub use crate::bundle::load::{LoadedImage, load};
+pub use crate::bundle::load::{LoadedImage, load, load_without_large_blobs};
 pub use crate::bundle::save::save;
 
 use crate::filesystem::fs_error::FsError;

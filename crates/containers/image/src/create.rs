@@ -6,12 +6,10 @@
 
 use std::path::Path;
 
-use flate2::write::GzEncoder;
-
 use crate::filesystem::fs_error::Context;
-use crate::formats::compression::create_gzip_encoder;
 use crate::formats::config::{ConfigFile, next_chain_id};
 use crate::formats::digest::{Digest, Hasher, Hashing};
+use crate::formats::gzip::GzipWriter;
 use crate::formats::manifest::{Descriptor, Manifest, media_type};
 use crate::formats::reference::ImageName;
 use crate::images::SharedStores;
@@ -21,12 +19,13 @@ use crate::storage::store::ImageRecord;
 
 /// Writer for the tar stream of a layer. It hashes the stream (the diff ID), compresses it, and writes it to
 /// a blob, which hashes the compressed bytes.
-pub(crate) type LayerWriter = Hashing<GzEncoder<BlobWriter>>;
+pub(crate) type LayerWriter = Hashing<GzipWriter<BlobWriter>>;
 
 /// Creates a layer writer.
 pub(crate) fn create_layer_writer(inner: &SharedStores) -> Result<LayerWriter, LayerError> {
     let writer = inner.content.writer(Hasher::sha256())?;
-    Ok(Hashing::new(create_gzip_encoder(writer), Hasher::sha256()))
+    let gzip = GzipWriter::start(writer).context("write to", inner.content.root())?;
+    Ok(Hashing::new(gzip, Hasher::sha256()))
 }
 
 /// Finishes a layer and stores its blob. `below` holds the chain IDs of the layers below it, lowest first.

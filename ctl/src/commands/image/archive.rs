@@ -107,16 +107,15 @@ pub(crate) async fn save(client: Option<&Client>, args: Save) -> Result<()> {
 pub(crate) async fn load(client: Option<&Client>, args: Load) -> Result<()> {
     let directory = tempfile::tempdir()?;
     let (file, new_name) = parse_load_arguments(args.input, args.file, args.name)?;
-    let path = directory.path().to_owned();
-    let loaded = spawn_blocking(move || {
-        let content = open_store(&path)?;
-        let source: Box<dyn Read + Send> = match &file {
-            Some(file) => Box::new(File::open(file).map_err(Failure::of_file("read", file))?),
-            None => Box::new(io::stdin()),
-        };
-        bundle::load(&content, source).map_err(|error| Failure::failed(format_error(&error)))
-    })
-    .await??;
+    let listed = match &file {
+        Some(file) => list_images(file.clone(), directory.path().to_owned()).await?,
+        None => None,
+    };
+    let mut has_all_blobs = listed.is_none();
+    let loaded = match listed {
+        Some(listed) => listed,
+        None => read_archive(file.clone(), directory.path().to_owned()).await?,
+    };
     if new_name.is_some() && loaded.len() > 1 {
         let found = loaded.len();
         return Err(Failure::usage(format!(
@@ -142,12 +141,43 @@ pub(crate) async fn load(client: Option<&Client>, args: Load) -> Result<()> {
             let label = format!("pushing {}", name.familiar());
             let (transfer, credentials) =
                 prepare_transfer(client, &[&name], &args.registry, directory.path(), &label).await?;
+            if !has_all_blobs && !transfer.can_upload(&image.top, registry_image(&name, &credentials)).await?
+            {
+                read_archive(file.clone(), directory.path().to_owned()).await?;
+                has_all_blobs = true;
+            }
             let digest = transfer.upload(&image.top, registry_image(&name, &credentials)).await?;
             print_line(&format!("{name} {digest}"))?;
         }
     }
     io::stdout().flush()?;
     Ok(())
+}
+
+/// Returns the images of an archive without reading their large layers, which the registry may have. Returns
+/// `None` if the archive has to be read completely, which also reports what is wrong with it.
+async fn list_images(file: PathBuf, store: PathBuf) -> Result<Option<Vec<bundle::LoadedImage>>> {
+    // A pipe can be read only once.
+    if !file.is_file() {
+        return Ok(None);
+    }
+    let listing = spawn_blocking(move || {
+        bundle::load_without_large_blobs(&open_store(&store).ok()?, File::open(&file).ok()?).ok()
+    });
+    Ok(listing.await?)
+}
+
+/// Reads an archive into the content store in the directory `store`. Without a file, reads standard input.
+async fn read_archive(file: Option<PathBuf>, store: PathBuf) -> Result<Vec<bundle::LoadedImage>> {
+    spawn_blocking(move || {
+        let content = open_store(&store)?;
+        let source: Box<dyn Read + Send> = match &file {
+            Some(file) => Box::new(File::open(file).map_err(Failure::of_file("read", file))?),
+            None => Box::new(io::stdin()),
+        };
+        bundle::load(&content, source).map_err(|error| Failure::failed(format_error(&error)))
+    })
+    .await?
 }
 
 /// Returns the file of the archive (`None` for standard input) and the new name of its image. `input` is the

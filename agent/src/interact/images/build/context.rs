@@ -1,23 +1,28 @@
 //! Receives the archive of a build context, and stores its files for the builder.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
+use std::sync::Arc;
 
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
+use wharf_build::context::archive::{PlainArchiveError, store_archive};
 use wharf_build::context::scan::{DigestCache, scan};
 use wharf_build::context::store::FileStore;
 use wharf_build::context::{ContextManifest, EntryKind};
 use wharf_build::dockerfile;
 use wharf_build::ignore::IgnorePatterns;
-use wharf_image::open_in_root;
 use wharf_image::rootfs::file_copy::{NameMapping, Ownership, Root, unpack};
-use wharf_proto::v1::BuildImage;
+use wharf_image::{Digest, open_in_root};
+use wharf_proto::v1::image_reply::Reply;
+use wharf_proto::v1::{BuildImage, KnownContents};
 use wharf_units::{MAX_TEXT_BYTES, read_text};
 
 use super::super::super::frames::ClientFrames;
 use super::super::Action;
+use super::grants::receive_message;
 use crate::images::{ImageResult, UserImageError};
 
 /// Name of the Dockerfile if the client sends none.
@@ -30,13 +35,48 @@ pub(super) struct Context {
     pub(super) files: ContextManifest,
 }
 
+/// Sizes of the stored contents to which the archives of a client may refer.
+pub(super) type StoredContents = Arc<BTreeMap<Digest, u64>>;
+
 impl Action<'_> {
+    /// Receives the contents that the client offers, if it does, and tells it which of them are stored.
+    pub(super) async fn answer_offer(
+        &self,
+        request: &BuildImage,
+        client: &mut ClientFrames,
+    ) -> ImageResult<StoredContents> {
+        if !request.offers_contents {
+            return Ok(StoredContents::default());
+        }
+        let offer: KnownContents = receive_message(client).await?;
+        let files = self.builder.files().clone();
+        let finding = tokio::task::spawn_blocking(move || {
+            let mut stored = BTreeMap::new();
+            let mut bits = vec![0_u8; offer.contents.len().div_ceil(8)];
+            for (contents, byte) in offer.contents.chunks(8).zip(&mut bits) {
+                for (bit, content) in contents.iter().enumerate() {
+                    if let Ok(digest) = <[u8; 32]>::try_from(&content.sha256[..]).map(Digest::Sha256)
+                        && files.contains(&digest, content.size)
+                    {
+                        stored.insert(digest, content.size);
+                        *byte |= 1 << bit;
+                    }
+                }
+            }
+            (stored, bits)
+        });
+        let (stored, bits) = finding.await.map_err(UserImageError::internal)?;
+        self.reply(Reply::StoredContents(bits.into())).await;
+        Ok(Arc::new(stored))
+    }
+
     /// Receives a context, and stores its files for the builder. `text` is the text of the Dockerfile, if the
     /// client has sent it separately.
     pub(super) async fn receive_context(
         &self,
         request: &BuildImage,
         text: Option<&str>,
+        stored: StoredContents,
         client: &mut ClientFrames,
     ) -> ImageResult<Context> {
         let images = self.builder.images().clone();
@@ -46,24 +86,43 @@ impl Action<'_> {
             name => name.to_owned(),
         };
         let text = text.map(str::to_owned);
+        let is_plain = request.plain_archives;
         let received = client.receive_input(|mut archive| {
             tokio::task::spawn_blocking(move || {
-                let directory = images.create_temporary_directory()?;
-                unpack_context(&mut archive, directory.path())?;
+                let context = match text {
+                    Some(dockerfile) if is_plain => {
+                        let manifest = store_archive(&mut archive, &stored, &files);
+                        Context { dockerfile, files: manifest.map_err(convert_archive_error)? }
+                    }
+                    text => {
+                        let directory = images.create_temporary_directory()?;
+                        unpack_context(&mut archive, directory.path())?;
+                        match text {
+                            // A client that sends the Dockerfile separately has already applied
+                            // `.dockerignore`.
+                            Some(dockerfile) => {
+                                let manifest =
+                                    store_files(directory.path(), &IgnorePatterns::default(), &files)?;
+                                Context { dockerfile, files: manifest }
+                            }
+                            None => read_context(directory.path(), &dockerfile_path, &files)?,
+                        }
+                    }
+                };
                 // Read the rest of the archive, which may be padding, so that the next archive starts at the
                 // right frame.
                 io::copy(&mut archive, &mut io::sink()).map_err(UserImageError::invalid)?;
-                match text {
-                    // A client that sends the Dockerfile separately has already applied `.dockerignore`.
-                    Some(dockerfile) => {
-                        let stored = store_files(directory.path(), &IgnorePatterns::default(), &files)?;
-                        Ok(Context { dockerfile, files: stored })
-                    }
-                    None => read_context(directory.path(), &dockerfile_path, &files),
-                }
+                ImageResult::Ok(context)
             })
         });
         received.await?.map_err(UserImageError::internal)?
+    }
+}
+
+fn convert_archive_error(error: PlainArchiveError) -> UserImageError {
+    match error {
+        error @ PlainArchiveError::Store(..) => UserImageError::internal(error),
+        error => UserImageError::invalid(error),
     }
 }
 

@@ -17,8 +17,8 @@ use super::super::super::frames::ClientFrames;
 use super::super::Action;
 use crate::images::{ImageResult, UserImageError};
 
-/// Largest size of the answers in bytes.
-const MAX_ANSWERS_BYTES: u64 = 16 << 20;
+/// Largest size of a message of the client in bytes.
+const MAX_MESSAGE_BYTES: u64 = 16 << 20;
 
 impl Action<'_> {
     /// Asks the client for what a build needs.
@@ -28,16 +28,23 @@ impl Action<'_> {
         client: &mut ClientFrames,
     ) -> ImageResult<BuildAnswers> {
         self.reply(Reply::Needs(needs)).await;
-        let received = client.receive_input(|answers| {
-            tokio::task::spawn_blocking(move || {
-                let mut encoded = Vec::new();
-                answers.take(MAX_ANSWERS_BYTES).read_to_end(&mut encoded)?;
-                io::Result::Ok(encoded)
-            })
-        });
-        let encoded = received.await?.map_err(UserImageError::internal)?.map_err(UserImageError::internal)?;
-        BuildAnswers::decode(encoded.as_slice()).map_err(UserImageError::invalid)
+        receive_message(client).await
     }
+}
+
+/// Receives a message that the client sends as one input.
+pub(super) async fn receive_message<T: prost::Message + Default>(
+    client: &mut ClientFrames,
+) -> ImageResult<T> {
+    let received = client.receive_input(|input| {
+        tokio::task::spawn_blocking(move || {
+            let mut encoded = Vec::new();
+            input.take(MAX_MESSAGE_BYTES).read_to_end(&mut encoded)?;
+            io::Result::Ok(encoded)
+        })
+    });
+    let encoded = received.await?.map_err(UserImageError::internal)?.map_err(UserImageError::internal)?;
+    T::decode(encoded.as_slice()).map_err(UserImageError::invalid)
 }
 
 /// Returns what a build needs from the client: logins for registries, secrets and SSH agents. `images` are

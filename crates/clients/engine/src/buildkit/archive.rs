@@ -11,7 +11,7 @@ use wharf_proto::{
     v1::{EndOfInput, client_frame::Frame},
 };
 
-use super::api::files::Stat;
+use super::{api::files::Stat, digests::ContentDigest};
 use crate::session::FrameSender;
 
 // Bits of Go's `os.FileMode`, which BuildKit's clients send as the mode of a file.
@@ -102,8 +102,13 @@ impl TarHeaders {
     }
 
     /// Encodes the header of a file. The caller adds the content and its [`padding`]. Returns `None` for
-    /// devices, pipes and sockets, which build contexts cannot contain.
-    pub(super) fn encode(&mut self, file: &Stat) -> io::Result<Option<Vec<u8>>> {
+    /// devices, pipes and sockets, which build contexts cannot contain. A file whose content the node has
+    /// `stored` becomes a link to this digest, and nothing follows its header.
+    pub(super) fn encode(
+        &mut self,
+        file: &Stat,
+        stored: Option<&ContentDigest>,
+    ) -> io::Result<Option<Vec<u8>>> {
         let mut header = Header::new_gnu();
         header.set_mode(unix_permissions(file.mode));
         header.set_mtime(u64::try_from(file.modified / 1_000_000_000).unwrap_or(0));
@@ -112,7 +117,11 @@ impl TarHeaders {
         header.set_gid(0);
         header.set_size(file.content_size());
         // The builder gets no content, so it writes only the header, which is taken out of its buffer below.
-        if file.mode & DIRECTORY != 0 {
+        if let Some(digest) = stored {
+            header.set_entry_type(EntryType::Link);
+            header.set_size(0);
+            self.0.append_link(&mut header, &file.path, format!("/sha256:{}", hex::encode(digest)))?;
+        } else if file.mode & DIRECTORY != 0 {
             header.set_entry_type(EntryType::Directory);
             self.0.append_data(&mut header, &file.path, io::empty())?;
         } else if file.is_symlink() {
@@ -176,7 +185,7 @@ mod tests {
         let mut headers = TarHeaders::new();
         let mut archive = Vec::new();
         for file in &files {
-            archive.extend(headers.encode(file).unwrap().unwrap_or_default());
+            archive.extend(headers.encode(file, /* stored */ None).unwrap().unwrap_or_default());
             if file.content_size() > 0 {
                 archive.extend(b"abc");
                 archive.extend(padding(3));
@@ -206,7 +215,7 @@ mod tests {
     fn paths_stay_in_the_context() {
         let mut headers = TarHeaders::new();
         for path in ["../x", "/etc/passwd", ""] {
-            assert!(headers.encode(&file(path, 0o644, 0, "")).is_err(), "{path}");
+            assert!(headers.encode(&file(path, 0o644, 0, ""), /* stored */ None).is_err(), "{path}");
         }
         assert_eq!([padding(0).len(), padding(1).len(), padding(512).len()], [0, 511, 0]);
     }

@@ -2,24 +2,29 @@
 //! API) mediates between the two:
 //!
 //! 1. It waits for the images of other builds that this build uses as contexts.
-//! 2. It reads the Dockerfile and `.dockerignore` from the client, and starts the build on the node.
-//! 3. It sends the build contexts from the client to the node.
+//! 2. It reads the Dockerfile and `.dockerignore` from the client.
+//! 3. It starts the build on the node, and sends it the files of the build contexts that it lacks.
 //! 4. While the node builds, it reports progress, and fetches the credentials, secrets and SSH agents that
 //!    the node requests from the client.
 //! 5. It sends the result to the client, or pushes the image, if the client has asked for that.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use axum::body::Body;
 use futures::StreamExt;
 use prost::Message;
 use tonic::{Request, metadata::AsciiMetadataValue};
-use wharf_proto::v1::{ImageDetails, image_action::What, image_reply::Reply, server_frame::Frame};
+use wharf_proto::v1::{BuildImage, ImageDetails, image_reply::Reply, server_frame::Frame};
 use wharf_units::parse_ignore_file;
 
 use super::{
     api::upload::{BytesMessage, upload_client::UploadClient},
     archive::NodeInput,
+    context::{FileCounts, ListedDirectory, start_build},
+    digests::DirectoryKey,
     export::Export,
     files::{Selection, Transfer},
     grants,
@@ -34,7 +39,6 @@ use super::{
 use crate::{
     engine::Engine,
     error::ApiError,
-    images,
     session::{FrameReceiver, FrameSender},
 };
 
@@ -92,11 +96,14 @@ pub(super) async fn run(
     request.cache_min = cache.is_minimal;
     // The node asks for credentials, secrets and SSH agents when it needs them.
     request.interactive = true;
-    let (sender, mut frames) = images::start_action(engine, What::Build(request)).await?.split();
-    match upload {
-        Some(body) => send_body(body, &sender).await?,
-        None => files.send_contexts(&source, &contexts, &sender).await?,
-    }
+    let (sender, mut frames) = match upload {
+        Some(body) => {
+            let (sender, frames) = start_build(engine, request, &mut []).await?;
+            send_body(body, &sender).await?;
+            (sender, frames)
+        }
+        None => files.start_build(request, &source, &contexts).await?,
+    };
     let mut steps = NodeSteps::new(progress);
     let built = answer_node(client, &output, &sender, &mut frames, &mut steps).await;
     // Steps that are still running end with the build's error, or successfully if the text is empty.
@@ -245,42 +252,76 @@ impl ClientFiles<'_> {
         Ok(parse_ignore_file(&text.unwrap_or_default()))
     }
 
-    /// Sends the main context and the additional ones to the node.
-    async fn send_contexts(
+    /// Starts the build on a node, and sends the main context and the additional ones.
+    async fn start_build(
         &self,
+        request: BuildImage,
         source: &BuildSource,
         contexts: &[Directory],
-        node: &FrameSender,
-    ) -> Result<(), ApiError> {
-        let sending = async {
-            match source {
-                BuildSource::Directories { context, .. } => {
-                    self.send_directory(context, &self.excluded, node).await?;
-                }
-                BuildSource::Archive(path) => send_archive(self.client, path, node).await?,
-            }
-            for context in contexts {
-                let excluded = self.load_ignore_file(context).await?;
-                self.send_directory(context, &excluded, node).await?;
-            }
-            Ok(())
-        };
-        self.progress.run("[internal] load build context", sending).await
+    ) -> Result<(FrameSender, FrameReceiver), ApiError> {
+        let step = self.progress.start("[internal] load build context");
+        let mut counts = FileCounts::default();
+        let started = self.send_contexts(request, source, contexts, &mut counts).await;
+        let FileCounts { transferred, unchanged } = counts;
+        if unchanged > 0 {
+            step.add_output(format!("files: {transferred} transferred, {unchanged} unchanged\n").into());
+        }
+        step.end(started.as_ref().err().map_or("", |error| error.message.as_str()));
+        started
     }
 
-    async fn send_directory(
+    async fn send_contexts(
+        &self,
+        mut request: BuildImage,
+        source: &BuildSource,
+        contexts: &[Directory],
+        counts: &mut FileCounts,
+    ) -> Result<(FrameSender, FrameReceiver), ApiError> {
+        let mut directories = Vec::new();
+        if let BuildSource::Directories { context, .. } = source {
+            directories.push(self.list_directory(context, &self.excluded, &request).await?);
+        }
+        for context in contexts {
+            let excluded = self.load_ignore_file(context).await?;
+            directories.push(self.list_directory(context, &excluded, &request).await?);
+        }
+        request.plain_archives = true;
+        let (sender, frames) = start_build(self.engine, request, &mut directories).await?;
+        if let BuildSource::Archive(path) = source {
+            send_archive(self.client, path, &sender).await?;
+        }
+        for directory in directories {
+            directory.send(&sender, &self.engine.digests, counts).await?;
+        }
+        Ok((sender, frames))
+    }
+
+    async fn list_directory(
         &self,
         directory: &Directory,
         excluded: &[String],
-        node: &FrameSender,
-    ) -> Result<(), ApiError> {
+        request: &BuildImage,
+    ) -> Result<ListedDirectory, ApiError> {
+        let client = self.client_of(directory).await?;
         let selection = Selection { directory: &directory.name, excluded, ..Selection::default() };
-        let transfer = Transfer::start(&self.client_of(directory).await?, &selection).await?;
-        let mut input = NodeInput::new(node);
-        transfer.send_archive(&mut input).await?;
-        input.finish().await;
-        Ok(())
+        let transfer = Transfer::start(&client, &selection).await?;
+        let key = client.shared_key.map(|shared_key| DirectoryKey {
+            shared_key,
+            name: directory.name.clone(),
+            repositories: list_repositories(&request.names),
+        });
+        Ok(ListedDirectory::new(transfer, key, &self.engine.digests, request.no_cache))
     }
+}
+
+/// Returns the names of images without their tags.
+fn list_repositories(names: &[String]) -> BTreeSet<String> {
+    let remove_tag = |name: &String| match name.rsplit_once(':') {
+        // A colon before a slash belongs to the port of a registry.
+        Some((repository, tag)) if !tag.contains('/') => repository.to_owned(),
+        _ => name.clone(),
+    };
+    names.iter().map(remove_tag).collect()
 }
 
 /// Sends an archive that the client reads from its standard input.

@@ -23,7 +23,7 @@ use super::{
     jobs::{ActiveJob, FrontendCall, Job},
     options::{self, Attributes, HOST_GATEWAY},
     output::{CacheExport, Output},
-    sessions::ID_HEADER,
+    sessions::{ID_HEADER, read_shared_key},
 };
 use crate::{engine::Engine, error::ApiError, images, system};
 
@@ -191,6 +191,7 @@ impl Control for ControlService {
         if id.is_empty() {
             return Err(Status::invalid_argument("the id of the session is missing"));
         }
+        let shared_key = read_shared_key(&request.metadata().clone().into_headers());
         let mut incoming = request.into_inner();
         // A session is an HTTP/2 connection on which the client serves files and secrets. Some clients open
         // it at `/session`. Here it is tunnelled through the messages of this call, so connect them to an
@@ -208,7 +209,9 @@ impl Control for ControlService {
         });
         let engine = self.0.clone();
         tokio::spawn(async move {
-            if let Err(error) = engine.buildkit.sessions.serve(&id, TokioIo::new(session_end)).await {
+            if let Err(error) =
+                engine.buildkit.sessions.serve(&id, shared_key, TokioIo::new(session_end)).await
+            {
                 tracing::debug!(%error, "session ended");
             }
         });

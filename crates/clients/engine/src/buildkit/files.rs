@@ -11,8 +11,8 @@
 //! buffers them, so that its caller can read one file after the other.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
-    io, iter,
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    iter,
 };
 
 use bytes::Bytes;
@@ -28,7 +28,6 @@ use wharf_units::resolve_in_root;
 
 use super::{
     api::files::{Packet, Stat, file_sync_client::FileSyncClient, packet::Kind},
-    archive::{NodeInput, TarHeaders, padding},
     sessions::{ClientSession, origin},
 };
 use crate::error::ApiError;
@@ -62,6 +61,8 @@ pub(super) struct Transfer {
     packets: Streaming<Packet>,
     /// All files in the client's order. A "position" is an index in this list.
     files: Vec<Stat>,
+    /// Positions of the files whose contents the caller does not read.
+    skipped: BTreeSet<usize>,
     /// Position of the first file whose content was not requested yet.
     next_request: usize,
     /// Requested contents by the position of their file.
@@ -115,36 +116,21 @@ impl Transfer {
             requests,
             packets,
             files,
+            skipped: BTreeSet::new(),
             next_request: 0,
             contents: BTreeMap::new(),
             requested_bytes: 0,
         })
     }
 
-    /// Sends all files to a node as a tar archive.
-    pub(super) async fn send_archive(mut self, node: &mut NodeInput<'_>) -> Result<(), ApiError> {
-        let mut headers = TarHeaders::new();
-        let invalid = |error: io::Error| ApiError::invalid(format!("the build context is invalid: {error}"));
-        for position in 0..self.files.len() {
-            let Some(file) = self.files.get(position) else { break };
-            let size = file.content_size();
-            // Devices, pipes and sockets have no header and are left out.
-            let Some(header) = headers.encode(file).map_err(invalid)? else { continue };
-            node.write(&header).await;
-            if size > 0 {
-                while let Some(part) = self.next_part(position).await? {
-                    node.write(&part).await;
-                }
-                node.write(&padding(size)).await;
-            }
-            // The node accepts no more data, because the build has ended. Its result or error arrives
-            // separately.
-            if !node.is_open() {
-                return Ok(());
-            }
-        }
-        node.write(&headers.end().map_err(invalid)?).await;
-        self.finish().await
+    /// Returns all files in the client's order.
+    pub(super) fn files(&self) -> &[Stat] {
+        &self.files
+    }
+
+    /// Keeps the contents of the files at these positions from being requested ahead.
+    pub(super) fn skip(&mut self, positions: impl Iterator<Item = usize>) {
+        self.skipped.extend(positions);
     }
 
     /// Reads text files. Each list has the possible names of one file. Returns for each list the content of
@@ -198,7 +184,7 @@ impl Transfer {
     }
 
     /// Returns the next part of a file's content, or `None` at its end. The files must be read in order.
-    async fn next_part(&mut self, position: usize) -> Result<Option<Bytes>, ApiError> {
+    pub(super) async fn next_part(&mut self, position: usize) -> Result<Option<Bytes>, ApiError> {
         self.request_contents(position).await?;
         let Some(file) = self.files.get(position) else { return Ok(None) };
         let path = file.path.clone();
@@ -227,7 +213,7 @@ impl Transfer {
     /// as `MAX_REQUESTS` and `MAX_REQUESTED_BYTES` allow.
     async fn request_contents(&mut self, position: usize) -> Result<(), ApiError> {
         while let Some(file) = self.files.get(self.next_request) {
-            let size = file.content_size();
+            let size = if self.skipped.contains(&self.next_request) { 0 } else { file.content_size() };
             let is_within_limits = self.contents.len() < MAX_REQUESTS
                 && self.requested_bytes.saturating_add(size) <= MAX_REQUESTED_BYTES;
             if self.next_request > position && !is_within_limits {
@@ -271,7 +257,7 @@ impl Transfer {
     }
 
     /// Tells the client that everything has arrived, and waits for its confirmation.
-    async fn finish(mut self) -> Result<(), ApiError> {
+    pub(super) async fn finish(mut self) -> Result<(), ApiError> {
         let last = Packet { kind: Kind::Finish.into(), ..Packet::default() };
         self.requests.send(last).await.map_err(|_| disconnected())?;
         // Contents that were requested ahead may still arrive.

@@ -4,7 +4,7 @@
 use std::task::{Context, Poll};
 
 use futures::future::BoxFuture;
-use http::{Request, Response, Uri};
+use http::{HeaderMap, Request, Response, Uri};
 use hyper::{
     body::Incoming,
     client::conn::http2::{self, SendRequest},
@@ -19,6 +19,8 @@ use crate::error::ApiError;
 
 /// Header of a new session with its id, which the client also names in its builds.
 pub(super) const ID_HEADER: &str = "x-docker-expose-session-uuid";
+/// Header of a new session with a key that is the same in all sessions for one directory of one machine.
+const SHARED_KEY_HEADER: &str = "x-docker-expose-session-sharedkey";
 
 /// Clients by the id of their session. A build may ask for its client before the client has opened the
 /// session.
@@ -26,7 +28,17 @@ pub(super) type Sessions = Rendezvous<ClientSession>;
 
 /// Connection to the gRPC services of a client.
 #[derive(Clone)]
-pub(super) struct ClientSession(SendRequest<Body>);
+pub(super) struct ClientSession {
+    sender: SendRequest<Body>,
+    /// Result of [`read_shared_key`].
+    pub(super) shared_key: Option<String>,
+}
+
+/// Returns the shared key of a new session, unless the client has sent none.
+pub(super) fn read_shared_key(headers: &HeaderMap) -> Option<String> {
+    // The key contains the name of a directory, which need not be ASCII.
+    headers.get(SHARED_KEY_HEADER).filter(|key| !key.is_empty()).map(|key| hex::encode(key.as_bytes()))
+}
 
 /// Returns the address in requests to clients. It has no meaning, because the connection exists already.
 pub(super) fn origin() -> Uri {
@@ -38,12 +50,13 @@ impl Rendezvous<ClientSession> {
     pub(super) async fn serve(
         &self,
         id: &str,
+        shared_key: Option<String>,
         connection: impl Read + Write + Unpin + Send + 'static,
     ) -> Result<(), ApiError> {
         let failed = |error: hyper::Error| ApiError::invalid(format!("session {id}: {error}"));
         let (sender, connection) =
             http2::handshake(TokioExecutor::new(), connection).await.map_err(failed)?;
-        if !self.insert(id, ClientSession(sender)) {
+        if !self.insert(id, ClientSession { sender, shared_key }) {
             return Err(ApiError::conflict(format!("session {id} already exists")));
         }
         let ended = connection.await;
@@ -67,10 +80,10 @@ impl Service<Request<Body>> for ClientSession {
     type Future = BoxFuture<'static, Result<Self::Response, Self::Error>>;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
-        self.0.poll_ready(context)
+        self.sender.poll_ready(context)
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        Box::pin(self.0.send_request(request))
+        Box::pin(self.sender.send_request(request))
     }
 }

@@ -115,7 +115,8 @@ impl Client {
 
     /// Opens a session on a connection of its own.
     pub(super) async fn open_session(&self, engine: &Arc<Engine>, id: &str) {
-        let header = format!("X-Docker-Expose-Session-Uuid: {id}\r\n");
+        let header =
+            format!("X-Docker-Expose-Session-Uuid: {id}\r\nX-Docker-Expose-Session-Sharedkey: {id}\r\n");
         self.serve(upgrade(engine, "/session", &header).await);
     }
 
@@ -195,7 +196,8 @@ impl FileSync for Client {
             // Protocol: one packet `Stat` for each file, then an empty `Stat`.
             for (path, content) in &files {
                 let size = i64::try_from(content.len()).unwrap();
-                let stat = Some(Stat { path: path.clone(), mode: 0o644, size, ..Stat::default() });
+                let stat =
+                    Some(Stat { path: path.clone(), mode: 0o644, size, modified: 1, ..Stat::default() });
                 send(&sender, Packet { stat, ..packet(Kind::Stat, 0) }).await;
             }
             send(&sender, packet(Kind::Stat, 0)).await;

@@ -226,6 +226,27 @@ async fn an_archive_is_sent_to_the_client() {
 }
 
 #[tokio::test]
+async fn a_node_that_refuses_known_contents_gets_all_files() {
+    let node = Node::default();
+    let engine = start(&node);
+    let files: &[(&str, &str)] = &[("Dockerfile", "FROM scratch\n"), ("page", "text")];
+    Client::new(&[("context", files), ("dockerfile", files)]).open_session(&engine, "s7").await;
+    let mut control = ControlClient::new(client::connect(&engine).await);
+    for (id, refused_offers) in [("first", 0), ("second", 1)] {
+        let request = SolveRequest {
+            id: id.to_owned(),
+            session: "s7".to_owned(),
+            frontend: "dockerfile.v0".to_owned(),
+            exporters: vec![exporter("moby", &[("name", "app")])],
+            ..SolveRequest::default()
+        };
+        control.solve(request).await.unwrap();
+        assert_eq!(read_archive(&node.take_build().archive)["page"], "text");
+        assert_eq!(node.refused_offers(), refused_offers);
+    }
+}
+
+#[tokio::test]
 async fn errors_reach_the_client() {
     let node = Node::default();
     let engine = start(&node);

@@ -35,6 +35,7 @@ pub(super) struct ReceivedBuild {
 pub(super) struct Node {
     build: Arc<Mutex<Option<ReceivedBuild>>>,
     pushed: Arc<Mutex<Vec<String>>>,
+    refused_offers: Arc<Mutex<usize>>,
 }
 
 type Sender = mpsc::Sender<Result<ServerFrame, Status>>;
@@ -76,6 +77,11 @@ impl Node {
         self.pushed.lock().clone()
     }
 
+    /// Returns the number of builds that have offered contents instead of sending them.
+    pub(super) fn refused_offers(&self) -> usize {
+        *self.refused_offers.lock()
+    }
+
     async fn interact(&self, mut frames: Streaming<ClientFrame>, sender: &Sender) {
         let Some(client_frame::Frame::Begin(Interaction { what: Some(What::Image(action)), .. })) =
             next(&mut frames).await
@@ -84,6 +90,12 @@ impl Node {
         };
         let ImageAction { what: Some(action), .. } = action else { panic!("the action is missing") };
         match action {
+            // Like an agent of feature level 9, this node takes an offer for an archive.
+            image_action::What::Build(request) if request.offers_contents => {
+                read_input(&mut frames).await;
+                *self.refused_offers.lock() += 1;
+                return sender.send(Err(Status::invalid_argument("the archive is truncated"))).await.unwrap();
+            }
             image_action::What::Build(request) => self.build(request, &mut frames, sender).await,
             image_action::What::Push(push) => {
                 self.pushed.lock().push(format!("{} as {}", push.name, push.login.unwrap().user));

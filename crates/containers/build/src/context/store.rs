@@ -12,6 +12,9 @@ use wharf_image::formats::digest::Hasher;
 
 use super::scan::hash_content;
 
+/// Largest content that is collected in memory before it is stored, in bytes.
+pub const MAX_SMALL_SIZE: u64 = 256 << 10;
+
 /// File contents by digest, in one directory.
 #[derive(Debug, Clone)]
 pub struct FileStore {
@@ -68,6 +71,16 @@ impl FileStore {
     pub fn create_file(&self) -> io::Result<IncomingFile> {
         let file = NamedTempFile::new_in(self.root.join("incoming"))?;
         Ok(IncomingFile { store: self.clone(), file, hasher: Hasher::sha256(), size: 0 })
+    }
+
+    /// Stores a content that is in memory.
+    ///
+    /// # Errors
+    /// If the content has another digest, or the file cannot be stored.
+    pub fn insert(&self, digest: &Digest, content: &[u8]) -> io::Result<()> {
+        let mut incoming = self.create_file()?;
+        incoming.write_all(content)?;
+        incoming.commit(Some(digest)).map(drop)
     }
 
     /// Removes the least recently used contents until at most `limit` bytes remain. Returns the number of
@@ -156,10 +169,11 @@ impl IncomingFile {
             return Err(io::Error::new(io::ErrorKind::InvalidData, message));
         }
         let path = self.store.path(&digest);
-        if let Some(directory) = path.parent() {
-            fs::create_dir_all(directory)?;
+        // The directory is missing only for the first content in it.
+        if let Err(failure) = self.file.persist(&path) {
+            fs::create_dir_all(wharf_files::parent(&path))?;
+            failure.file.persist(&path).map_err(|e| e.error)?;
         }
-        self.file.persist(&path).map_err(|e| e.error)?;
         Ok((digest, self.size))
     }
 }

@@ -6,7 +6,7 @@
 //! their parent directory.
 
 use std::fs::File;
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
@@ -26,6 +26,15 @@ use crate::tree::{Content, FileNode, FileTree, NodeKind, inspect_file};
 const MAX_DEPTH: usize = 500;
 /// Permission bits of new directories above the written files.
 const DIRECTORY_MODE: u32 = 0o755;
+/// Size of the buffer for copying contents, in bytes.
+const BUFFER_SIZE: usize = 128 << 10;
+
+/// Resources that consecutive files of a step share.
+struct WriteState {
+    /// Path and descriptor of the directory of the previous file.
+    parent: Option<(String, OwnedFd)>,
+    buffer: Vec<u8>,
+}
 
 /// Destination and attributes of written files.
 pub(crate) struct WriteOptions<'a> {
@@ -123,6 +132,7 @@ impl TargetRoot {
         let options = &WriteOptions { destination: &destination, owner: options.owner, chmod: options.chmod };
         // Path and modification time of each written directory.
         let mut directory_times = Vec::new();
+        let mut state = WriteState { parent: None, buffer: vec![0; BUFFER_SIZE] };
         for target_file in &target_files.files {
             let path = join_path(options.destination, &target_file.target);
             let add_path = |e: io::Error| io::Error::new(e.kind(), format!("{path}: {e}"));
@@ -130,7 +140,7 @@ impl TargetRoot {
                 self.write_directory(&path, target_file, options).map_err(add_path)?;
                 directory_times.push((path, target_file.node.mtime));
             } else {
-                self.link_or_write_file(&path, target_file, options).map_err(add_path)?;
+                self.link_or_write_file(&path, target_file, options, &mut state).map_err(add_path)?;
             }
         }
         for archive in &target_files.archives {
@@ -169,19 +179,32 @@ impl TargetRoot {
         path: &str,
         file: &TargetFile,
         options: &WriteOptions<'_>,
+        state: &mut WriteState,
     ) -> io::Result<()> {
+        let (parent_path, name) = path.rsplit_once('/').unwrap_or(("", path));
+        if name.is_empty() {
+            return Err(io::Error::other("a file cannot replace the root directory"));
+        }
+        let parent = match state.parent.take() {
+            Some(previous) if previous.0 == parent_path => previous,
+            _ => {
+                self.create_directories_with_mode(parent_path, options.owner, options.directory_mode())?;
+                (parent_path.to_owned(), self.open_at(parent_path, OFlags::PATH | OFlags::DIRECTORY)?)
+            }
+        };
+        let parent = &state.parent.insert(parent).1;
         if let Some(first_target) = &file.link_to {
             let first_path = join_path(options.destination, first_target);
             // If the same file was selected twice, it is already there.
             if first_path == path {
                 return Ok(());
             }
-            let is_linked = self.create_hard_link(&first_path, path, options)?;
+            let is_linked = self.create_hard_link(&first_path, parent, name)?;
             if is_linked {
                 return Ok(());
             }
         }
-        self.write_file(path, &file.node, options)
+        write_file(parent, name, &file.node, options, &mut state.buffer)
     }
 
     fn set_directory_attributes(
@@ -196,88 +219,17 @@ impl TargetRoot {
         Ok(fchmod(&directory, Mode::from_raw_mode(node.mode_after(options.chmod)))?)
     }
 
-    /// Creates the parent directory of a file, and removes an existing file with its name. Returns the
-    /// directory and the name.
-    fn prepare_parent<'a>(
-        &self,
-        path: &'a str,
-        options: &WriteOptions<'_>,
-    ) -> io::Result<(OwnedFd, &'a str)> {
-        let (parent_path, name) = path.rsplit_once('/').unwrap_or(("", path));
-        if name.is_empty() {
-            return Err(io::Error::other("a file cannot replace the root directory"));
-        }
-        self.create_directories_with_mode(parent_path, options.owner, options.directory_mode())?;
-        let parent = self.open_at(parent_path, OFlags::PATH | OFlags::DIRECTORY)?;
-        // An existing file is replaced instead of overwritten. If it is a symbolic or hard link, writing to
-        // it would also change the file under its other path.
-        match statat(&parent, name, AtFlags::SYMLINK_NOFOLLOW) {
-            Ok(stat) if FileType::from_raw_mode(stat.st_mode) == FileType::Directory => {
-                return Err(io::Error::other("a directory with this name exists"));
-            }
-            Ok(_) => unlinkat(&parent, name, AtFlags::empty())?,
-            Err(Errno::NOENT) => {}
-            Err(e) => return Err(e.into()),
-        }
-        Ok((parent, name))
-    }
-
-    /// Creates `path` as a hard link to the file `first`. Returns false if this is impossible: `first` has
+    /// Creates `name` as a hard link to the file `first`. Returns false if this is impossible: `first` has
     /// too many links, or no longer exists because a later file has replaced it through a symbolic link.
-    fn create_hard_link(&self, first: &str, path: &str, options: &WriteOptions<'_>) -> io::Result<bool> {
-        let (parent, name) = self.prepare_parent(path, options)?;
+    fn create_hard_link(&self, first: &str, parent: &OwnedFd, name: &str) -> io::Result<bool> {
+        remove_existing(parent, name)?;
         let (first_parent_path, first_name) = first.rsplit_once('/').unwrap_or(("", first));
         let first_parent = self.open_at(first_parent_path, OFlags::PATH | OFlags::DIRECTORY)?;
-        match linkat(&first_parent, first_name, &parent, name, AtFlags::empty()) {
+        match linkat(&first_parent, first_name, parent, name, AtFlags::empty()) {
             Ok(()) => Ok(true),
             Err(Errno::MLINK | Errno::NOENT) => Ok(false),
             Err(e) => Err(e.into()),
         }
-    }
-
-    /// Creates a regular file, a symbolic link, a device or a named pipe, with its owner, permissions and
-    /// time.
-    fn write_file(&self, path: &str, node: &FileNode, options: &WriteOptions<'_>) -> io::Result<()> {
-        let (parent, name) = self.prepare_parent(path, options)?;
-        let (uid, gid) = options.owner.unwrap_or((node.uid, node.gid));
-        let uid = Some(Uid::from_raw(uid));
-        let gid = Some(Gid::from_raw(gid));
-        let mode = Mode::from_raw_mode(node.mode_after(options.chmod));
-        match &node.kind {
-            NodeKind::File(content) => {
-                let flags =
-                    OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-                let mut file = File::from(openat(&parent, name, flags, Mode::from_raw_mode(0o600))?);
-                // The owner is set first, because a change of the owner clears file capabilities and
-                // set-user-ID bits.
-                fchown(&file, uid, gid)?;
-                match content {
-                    Content::Text(text) => file.write_all(text.as_bytes())?,
-                    Content::File(source, _) => {
-                        let mut source = File::open(source)?;
-                        io::copy(&mut source, &mut file)?;
-                        copy_xattrs(&source, &file)?;
-                    }
-                }
-                fchmod(&file, mode)?;
-                if let Some(times) = to_timestamps(node.mtime) {
-                    futimens(&file, &times)?;
-                }
-                return Ok(());
-            }
-            NodeKind::Link(target) => symlinkat(target.as_str(), &parent, name)?,
-            NodeKind::Device(kind, number) => {
-                mknodat(&parent, name, FileType::from_raw_mode(*kind), mode, *number)?;
-            }
-            NodeKind::Fifo => mknodat(&parent, name, FileType::Fifo, mode, 0)?,
-            NodeKind::Directory => return Err(io::Error::other("a directory cannot be written as a file")),
-        }
-        // Links and special files are not opened, so their attributes are set by name.
-        chownat(&parent, name, uid, gid, AtFlags::SYMLINK_NOFOLLOW)?;
-        if let Some(times) = to_timestamps(node.mtime) {
-            utimensat(&parent, name, &times, AtFlags::SYMLINK_NOFOLLOW)?;
-        }
-        Ok(())
     }
 
     /// Unpacks an archive into a temporary directory, which its entries cannot leave, and copies the files
@@ -298,6 +250,77 @@ impl TargetRoot {
         // As in BuildKit, `--chmod` does not affect the files in archives.
         self.write(&target_files, &WriteOptions { chmod: None, ..*options })
     }
+}
+
+/// Removes the file with this name, if there is one. An existing file is replaced instead of overwritten. If
+/// it is a symbolic or hard link, writing to it would also change the file under its other path.
+fn remove_existing(parent: &OwnedFd, name: &str) -> io::Result<()> {
+    match statat(parent, name, AtFlags::SYMLINK_NOFOLLOW) {
+        Ok(stat) if FileType::from_raw_mode(stat.st_mode) == FileType::Directory => {
+            Err(io::Error::other("a directory with this name exists"))
+        }
+        Ok(_) => Ok(unlinkat(parent, name, AtFlags::empty())?),
+        Err(Errno::NOENT) => Ok(()),
+        Err(e) => Err(e.into()),
+    }
+}
+
+/// Creates a regular file, a symbolic link, a device or a named pipe, with its owner, permissions and
+/// time.
+fn write_file(
+    parent: &OwnedFd,
+    name: &str,
+    node: &FileNode,
+    options: &WriteOptions<'_>,
+    buffer: &mut [u8],
+) -> io::Result<()> {
+    remove_existing(parent, name)?;
+    let (uid, gid) = options.owner.unwrap_or((node.uid, node.gid));
+    let uid = Some(Uid::from_raw(uid));
+    let gid = Some(Gid::from_raw(gid));
+    let mode = Mode::from_raw_mode(node.mode_after(options.chmod));
+    match &node.kind {
+        NodeKind::File(content) => {
+            let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+            let mut file = File::from(openat(parent, name, flags, Mode::from_raw_mode(0o600))?);
+            // The owner is set first, because a change of the owner clears file capabilities and
+            // set-user-ID bits.
+            fchown(&file, uid, gid)?;
+            match content {
+                Content::Text(text) => file.write_all(text.as_bytes())?,
+                // A content with a digest is in the file store, where it has no extended attributes. For a
+                // small file, the attempts of `io::copy` to copy in the kernel cost more than the data.
+                Content::File(source, Some(_)) => {
+                    let mut source = File::open(source)?;
+                    while let count @ 1.. = source.read(buffer)? {
+                        file.write_all(&buffer[..count])?;
+                    }
+                }
+                Content::File(source, None) => {
+                    let mut source = File::open(source)?;
+                    io::copy(&mut source, &mut file)?;
+                    copy_xattrs(&source, &file)?;
+                }
+            }
+            fchmod(&file, mode)?;
+            if let Some(times) = to_timestamps(node.mtime) {
+                futimens(&file, &times)?;
+            }
+            return Ok(());
+        }
+        NodeKind::Link(target) => symlinkat(target.as_str(), parent, name)?,
+        NodeKind::Device(kind, number) => {
+            mknodat(parent, name, FileType::from_raw_mode(*kind), mode, *number)?;
+        }
+        NodeKind::Fifo => mknodat(parent, name, FileType::Fifo, mode, 0)?,
+        NodeKind::Directory => return Err(io::Error::other("a directory cannot be written as a file")),
+    }
+    // Links and special files are not opened, so their attributes are set by name.
+    chownat(parent, name, uid, gid, AtFlags::SYMLINK_NOFOLLOW)?;
+    if let Some(times) = to_timestamps(node.mtime) {
+        utimensat(parent, name, &times, AtFlags::SYMLINK_NOFOLLOW)?;
+    }
+    Ok(())
 }
 
 /// Lists everything below `root`, into which an archive was unpacked. Directories come before their content.

@@ -5,16 +5,17 @@
 //! the OCI list is used.
 
 use std::collections::{HashMap, HashSet};
-use std::io::{Read, Write};
+use std::io::{Read, Seek, Write};
 
 use serde::Deserialize;
 
 use super::{BundleError, CONTAINERD_NAME, DOCKER_MANIFEST, INDEX, OCI_REF_NAME};
 use crate::filesystem::fs_error::Context;
 use crate::formats::archive::{ArchiveError, ArchiveReader, EntryKind};
-use crate::formats::compression::{Format, create_gzip_encoder, decompress};
+use crate::formats::compression::{Format, decompress};
 use crate::formats::config::ConfigFile;
 use crate::formats::digest::{Digest, Hasher};
+use crate::formats::gzip::GzipWriter;
 use crate::formats::manifest::{
     Descriptor, Document, MAX_DOCUMENT_SIZE, MAX_LAYERS, Manifest, media_type, null_as_default,
     search_content_store,
@@ -61,7 +62,31 @@ struct DockerImage {
 
 /// Loads images from an archive, which can be compressed, into `content`. Blocks until the archive is read.
 pub fn load(content: &ContentStore, source: impl Read + Send) -> Result<Vec<LoadedImage>, BundleError> {
-    let files = ArchiveFiles::read(content, source)?;
+    let uncompressed = decompress(source).map_err(|e| BundleError::BadArchive(e.to_string()))?;
+    let files = ArchiveFiles::read(content, ArchiveReader::new(uncompressed), |_, _, _| Ok(None))?;
+    assemble_images(&files)
+}
+
+/// Loads images like [`load`], but does not read the large blobs, which a registry may have already. This
+/// fails unless the archive is uncompressed, and names these blobs by their digests, as the OCI layout does.
+pub fn load_without_large_blobs(
+    content: &ContentStore,
+    source: impl Read + Seek,
+) -> Result<Vec<LoadedImage>, BundleError> {
+    let files = ArchiveFiles::read(content, ArchiveReader::new(source), |archive, path, size| {
+        if size <= MAX_DOCUMENT_SIZE {
+            return Ok(None);
+        }
+        let digest = parse_blob_path(path)
+            .ok_or_else(|| BundleError::Missing(format!("the digest of {path:.200}")))?;
+        archive.seek_past_data().map_err(|e| BundleError::BadArchive(e.to_string()))?;
+        Ok(Some(digest))
+    })?;
+    assemble_images(&files)
+}
+
+/// Returns the images that the lists of an archive describe.
+fn assemble_images(files: &ArchiveFiles<'_>) -> Result<Vec<LoadedImage>, BundleError> {
     let docker: Vec<DockerImage> = files.parse_json(DOCKER_MANIFEST)?.unwrap_or_default();
     let layout: Option<Layout> = files.parse_json(INDEX)?;
     let count = docker.len().max(layout.as_ref().map_or(0, |layout| layout.manifests.len()));
@@ -69,8 +94,8 @@ pub fn load(content: &ContentStore, source: impl Read + Send) -> Result<Vec<Load
         return Err(BundleError::BadArchive(format!("it has {count} images, the maximum is {MAX_IMAGES}")));
     }
     let loaded = match layout {
-        Some(layout) if !layout.manifests.is_empty() => load_oci_images(&files, &layout, &docker)?,
-        _ => docker.iter().map(|image| load_docker_image(&files, image)).collect::<Result<_, _>>()?,
+        Some(layout) if !layout.manifests.is_empty() => load_oci_images(files, &layout, &docker)?,
+        _ => docker.iter().map(|image| load_docker_image(files, image)).collect::<Result<_, _>>()?,
     };
     if loaded.is_empty() { Err(BundleError::NoImages) } else { Ok(loaded) }
 }
@@ -156,18 +181,24 @@ struct ArchiveFiles<'a> {
     files: HashMap<String, StoredFile>,
     /// Target paths of symbolic and hard links, by the paths of the links.
     links: HashMap<String, String>,
+    /// Blobs that the archive contains, but that were not read.
+    skipped: HashSet<Digest>,
 }
 
 impl<'a> ArchiveFiles<'a> {
-    /// Reads the whole archive, stores each regular file as a blob, and records the links.
-    fn read(content: &'a ContentStore, source: impl Read + Send) -> Result<Self, BundleError> {
+    /// Reads the archive, stores each regular file as a blob, and records the links. `skip` gets the path and
+    /// the size of each regular file. If it returns a digest, the file is not stored.
+    fn read<R: Read>(
+        content: &'a ContentStore,
+        mut archive: ArchiveReader<R>,
+        mut skip: impl FnMut(&mut ArchiveReader<R>, &str, u64) -> Result<Option<Digest>, BundleError>,
+    ) -> Result<Self, BundleError> {
         let archive_error = |e: ArchiveError| BundleError::BadArchive(e.to_string());
-        let uncompressed = decompress(source).map_err(|e| archive_error(ArchiveError::Read(e)))?;
-        let mut archive = ArchiveReader::new(uncompressed);
-        let mut found = ArchiveFiles { content, files: HashMap::new(), links: HashMap::new() };
+        let mut found =
+            ArchiveFiles { content, files: HashMap::new(), links: HashMap::new(), skipped: HashSet::new() };
         let mut buffer = vec![0; BUFFER_SIZE];
         while let Some(entry) = archive.next_entry().map_err(archive_error)? {
-            if found.files.len() + found.links.len() >= MAX_FILES {
+            if found.files.len() + found.links.len() + found.skipped.len() >= MAX_FILES {
                 return Err(BundleError::BadArchive(format!("more than {MAX_FILES} files")));
             }
             let Some(path) = normalize_path("", &String::from_utf8_lossy(&entry.path)) else { continue };
@@ -175,6 +206,10 @@ impl<'a> ArchiveFiles<'a> {
             let link = String::from_utf8_lossy(&entry.link);
             match entry.kind {
                 EntryKind::File => {
+                    if let Some(digest) = skip(&mut archive, &path, entry.size)? {
+                        found.skipped.insert(digest);
+                        continue;
+                    }
                     let mut writer = content.writer(choose_hasher(&path))?;
                     let mut written = 0;
                     let copied = archive.copy_data(&entry.segments, &mut buffer, |offset, bytes| {
@@ -270,7 +305,7 @@ impl<'a> ArchiveFiles<'a> {
             let blobs = list("layers").chain([&document["config"]]).filter(|blob| blob["digest"].is_string());
             for blob in blobs {
                 let Some(blob_digest) = parse_digest(blob) else { return false };
-                if !self.content.contains(&blob_digest) {
+                if !self.content.contains(&blob_digest) && !self.skipped.contains(&blob_digest) {
                     return false;
                 }
             }
@@ -291,7 +326,7 @@ impl<'a> ArchiveFiles<'a> {
                 let path = self.content.path(&digest);
                 let mut uncompressed = decompress(file).context("read", &path)?;
                 let writer = self.content.writer(Hasher::sha256())?;
-                let mut gzip = create_gzip_encoder(writer);
+                let mut gzip = GzipWriter::start(writer).context("write", self.content.root())?;
                 let written = std::io::copy(&mut uncompressed, &mut gzip).and_then(|_| gzip.finish());
                 let writer = written.context("write", self.content.root())?;
                 let (digest, size) = writer.commit(/* expected */ None, /* size */ None)?;
@@ -305,11 +340,12 @@ impl<'a> ArchiveFiles<'a> {
 /// Returns a hasher for the algorithm in a blob's path, such as SHA-512 for `blobs/sha512/HEX`, because the
 /// manifests refer to the blob by that digest. Other files get SHA-256.
 fn choose_hasher(path: &str) -> Hasher {
-    let digest = path.strip_prefix("blobs/").map(|rest| rest.replacen('/', ":", 1).parse::<Digest>());
-    match digest {
-        Some(Ok(digest)) => digest.hasher(),
-        _ => Hasher::sha256(),
-    }
+    parse_blob_path(path).map_or_else(Hasher::sha256, |digest| digest.hasher())
+}
+
+/// Returns the digest in a path such as `blobs/sha256/HEX`.
+fn parse_blob_path(path: &str) -> Option<Digest> {
+    path.strip_prefix("blobs/")?.replacen('/', ":", 1).parse().ok()
 }
 
 /// Resolves a path in the archive relative to `directory`: `a/b` and `../c` give `a/c`. Returns `None` if the
@@ -327,4 +363,68 @@ fn normalize_path(directory: &str, path: &str) -> Option<String> {
         }
     }
     (!parts.is_empty()).then(|| parts.join("/"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{self, Cursor, SeekFrom};
+
+    use super::*;
+
+    /// File that counts the bytes that are read.
+    struct CountingFile {
+        data: Cursor<Vec<u8>>,
+        read: usize,
+    }
+
+    impl Read for CountingFile {
+        fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+            self.data.read(buffer).inspect(|count| self.read += count)
+        }
+    }
+
+    impl Seek for CountingFile {
+        fn seek(&mut self, position: SeekFrom) -> io::Result<u64> {
+            self.data.seek(position)
+        }
+    }
+
+    #[test]
+    fn images_are_listed_without_reading_large_blobs() {
+        let describe = |kind: &str, blob: &[u8]| Descriptor::new(kind, Digest::of(blob), blob.len() as u64);
+        let layer = vec![7; MAX_DOCUMENT_SIZE as usize + 1];
+        let config = serde_json::json!({
+            "architecture": "amd64",
+            "os": "linux",
+            "rootfs": {"type": "layers", "diff_ids": [Digest::of(&layer)]},
+        });
+        let config = serde_json::to_vec(&config).unwrap();
+        let layers = vec![describe(media_type::OCI_LAYER_GZIP, &layer)];
+        let manifest =
+            serde_json::to_vec(&Manifest::new(describe(media_type::OCI_CONFIG, &config), layers)).unwrap();
+        let top = describe(media_type::OCI_MANIFEST, &manifest);
+        let index = serde_json::to_vec(&serde_json::json!({"manifests": [&top]})).unwrap();
+        let blobs = [&layer, &config, &manifest]
+            .map(|blob| (format!("blobs/sha256/{}", Digest::of(blob).hex()), blob));
+        let mut builder = tar::Builder::new(Vec::new());
+        for (path, data) in blobs.into_iter().chain([(INDEX.to_owned(), &index)]) {
+            let mut header = tar::Header::new_gnu();
+            header.set_size(data.len() as u64);
+            builder.append_data(&mut header, path, data.as_slice()).unwrap();
+        }
+        let mut file = CountingFile { data: Cursor::new(builder.into_inner().unwrap()), read: 0 };
+
+        let directory = tempfile::tempdir().unwrap();
+        let content = ContentStore::open(directory.path()).unwrap();
+        let listed = load_without_large_blobs(&content, &mut file).unwrap();
+        assert_eq!(listed, [LoadedImage { names: Vec::new(), top }]);
+        assert!(
+            file.read < 10_000 && !content.contains(&Digest::of(&layer)),
+            "{} bytes were read",
+            file.read
+        );
+        file.rewind().unwrap();
+        assert_eq!(load(&content, &mut file).unwrap(), listed);
+        assert!(content.contains(&Digest::of(&layer)));
+    }
 }

@@ -196,6 +196,19 @@ impl Transfer {
         Ok(top.digest)
     }
 
+    /// Returns whether each blob of an image is in the content store or at the destination.
+    pub async fn can_upload(&self, top: &Descriptor, to: RegistryImage<'_>) -> Result<bool, TransferError> {
+        let manifests =
+            self.collect_manifests(self.read_manifest(top).await?, to.name, /* from */ None).await?;
+        let blobs = collect_blobs(to.name, &manifests)?;
+        let absent = blobs.iter().filter(|blob| !self.content.contains(&blob.digest));
+        let checks: Vec<_> =
+            absent.map(|blob| self.client.blob_exists(to.name, &blob.digest, to.credentials)).collect();
+        let found: Vec<bool> =
+            futures::stream::iter(checks).buffer_unordered(MAX_PARALLEL_BLOBS).try_collect().await?;
+        Ok(!found.contains(&false))
+    }
+
     fn report_start(&self, top: &Descriptor, blobs: &[Descriptor]) {
         self.listeners.send(&ProgressEvent::Resolved {
             manifest: top.digest,

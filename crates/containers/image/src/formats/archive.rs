@@ -9,7 +9,7 @@ mod pax;
 pub(crate) mod sparse;
 pub(crate) mod writer;
 
-use std::io::{self, Read};
+use std::io::{self, Read, Seek};
 use std::ops::Range;
 use wharf_units::text::escape_value;
 
@@ -30,7 +30,8 @@ const MAX_NAME_LENGTH: usize = 4096;
 
 /// Type of an archive entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum EntryKind {
+#[allow(missing_docs, reason = "the terms of tar need no explanation")]
+pub enum EntryKind {
     File,
     Directory,
     HardLink,
@@ -42,14 +43,16 @@ pub(crate) enum EntryKind {
 
 /// Range of data in a file, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Segment {
+#[allow(missing_docs, reason = "the terms of tar need no explanation")]
+pub struct Segment {
     pub offset: u64,
     pub length: u64,
 }
 
 /// Header of one entry, with all its extensions applied.
 #[derive(Debug, Clone)]
-pub(crate) struct Entry {
+#[allow(missing_docs, reason = "the terms of tar need no explanation")]
+pub struct Entry {
     /// Name in the archive. It is not checked yet, so it can contain `..`.
     pub path: Vec<u8>,
     /// Target of a hard or symbolic link.
@@ -75,7 +78,8 @@ pub(crate) struct Entry {
 
 /// Errors while reading an archive.
 #[derive(Debug, Error)]
-pub(crate) enum ArchiveError {
+#[allow(missing_docs, reason = "the messages explain the fields")]
+pub enum ArchiveError {
     #[error("{0}")]
     Read(io::Error),
     #[error("the archive is truncated{}", describe_position(.0))]
@@ -89,7 +93,7 @@ fn describe_position(entry: &str) -> String {
 }
 
 /// Reads the entries of an archive in order.
-pub(crate) struct ArchiveReader<R> {
+pub struct ArchiveReader<R> {
     inner: R,
     /// Bytes of the current entry's data that are not yet read.
     unread_bytes: u64,
@@ -105,15 +109,26 @@ pub(crate) fn shorten_name(name: &[u8]) -> String {
     escape_value(&String::from_utf8_lossy(&name[..name.len().min(200)]))
 }
 
+impl<R: Seek> ArchiveReader<R> {
+    /// Moves past the data of the current entry without reading it, and so without noticing a truncation.
+    pub(crate) fn seek_past_data(&mut self) -> Result<(), ArchiveError> {
+        let distance = i64::try_from(self.unread_bytes).unwrap_or(i64::MAX);
+        self.inner.seek_relative(distance).map_err(ArchiveError::Read)?;
+        self.unread_bytes = 0;
+        Ok(())
+    }
+}
+
 impl<R: Read> ArchiveReader<R> {
-    pub(crate) fn new(inner: R) -> Self {
+    /// Creates a reader of an uncompressed archive.
+    pub fn new(inner: R) -> Self {
         ArchiveReader { inner, unread_bytes: 0, padding: 0, last_name: String::new(), is_finished: false }
     }
 
     /// Returns the next entry, skipping unread data of the previous one. An entry's own header can be
     /// preceded by extension headers, which override its fields. The loop collects these until it reaches the
     /// entry's header.
-    pub(crate) fn next_entry(&mut self) -> Result<Option<Entry>, ArchiveError> {
+    pub fn next_entry(&mut self) -> Result<Option<Entry>, ArchiveError> {
         let mut pax = Pax::default();
         let mut long_name: Option<Vec<u8>> = None;
         let mut long_link: Option<Vec<u8>> = None;
@@ -246,7 +261,7 @@ impl<R: Read> ArchiveReader<R> {
 
     /// Passes the current entry's data to `sink` in pieces, each with its offset in the file. The inner
     /// result contains the error of `sink`, if it failed.
-    pub(crate) fn copy_data<E>(
+    pub fn copy_data<E>(
         &mut self,
         segments: &[Segment],
         buffer: &mut [u8],

@@ -2,12 +2,10 @@
 //! always correct.
 
 use std::fs::File;
-use std::io::{self, BufReader, Cursor, Read, Seek, Write};
+use std::io::{self, BufReader, Cursor, Read, Seek};
 
 use bzip2::bufread::MultiBzDecoder;
-use flate2::Compression;
 use flate2::bufread::MultiGzDecoder;
-use flate2::write::GzEncoder;
 use lzma_rust2::XzReader;
 
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
@@ -84,15 +82,12 @@ pub(crate) fn decompress<'a, R: Read + Send + 'a>(mut source: R) -> io::Result<B
     })
 }
 
-/// Creates a gzip encoder for layers. Its compression level is fixed, so that the same files always give the
-/// same digest.
-pub(crate) fn create_gzip_encoder<W: Write>(writer: W) -> GzEncoder<W> {
-    GzEncoder::new(writer, Compression::new(6))
-}
-
 #[cfg(test)]
 mod tests {
+    use std::io::Write;
+
     use super::*;
+    use crate::formats::gzip::GzipWriter;
 
     /// Reader that returns one byte at a time, as a slow connection may do.
     struct SingleBytes<'a>(&'a [u8]);
@@ -113,7 +108,7 @@ mod tests {
     #[test]
     fn detects_formats() {
         let text = b"hello hello hello".repeat(100);
-        let mut gzip = create_gzip_encoder(Vec::new());
+        let mut gzip = GzipWriter::start(Vec::new()).unwrap();
         gzip.write_all(&text).unwrap();
         let gzip = gzip.finish().unwrap();
         let zstd = zstd::encode_all(&text[..], 1).unwrap();

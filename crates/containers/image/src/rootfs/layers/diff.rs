@@ -173,13 +173,13 @@ impl<W: Write> DiffWriter<'_, W> {
     fn write_file(&mut self, name: &Path, file: &FileHandle) -> Result<(), FsError> {
         let path = self.root.join(name);
         let metadata = file.metadata();
-        for attribute in REFERENCE_ATTRIBUTES {
-            if metadata.is_file() || metadata.is_dir() {
-                let found = xattr::get_deref(file.path(), attribute).context("read attributes of", &path)?;
-                if found.is_some() {
-                    let cause = io::Error::other(format!("the kernel has set {attribute}"));
-                    return Err(FsError::new("create a layer from", &path, cause));
-                }
+        if metadata.is_file() || metadata.is_dir() {
+            let mut names = xattr::list_deref(file.path()).context("read attributes of", &path)?;
+            if let Some(name) =
+                names.find(|name| REFERENCE_ATTRIBUTES.iter().any(|attribute| name == *attribute))
+            {
+                let cause = io::Error::other(format!("the kernel has set {}", name.display()));
+                return Err(FsError::new("create a layer from", &path, cause));
             }
         }
         self.writer.add_open_file(file, name).context("archive", &path)?;
