@@ -35,6 +35,13 @@ impl MachineRoots {
         MachineRoots { extra, all: RwLock::new(all) }
     }
 
+    /// Trusts the same CAs as [`MachineRoots::new`], but reads the machine's only for the first server that
+    /// `extra` does not verify. They are over a hundred files.
+    #[must_use]
+    pub fn deferred(extra: RootCertStore) -> Self {
+        MachineRoots { all: RwLock::new(extra.clone()), extra }
+    }
+
     /// Returns the configuration of a client that trusts these CAs and has no certificate.
     pub fn configure_client(self) -> Result<ClientConfig, Error> {
         Ok(configure_client_trusting(self)?.with_no_client_auth())
@@ -55,8 +62,9 @@ impl ServerTrust for MachineRoots {
         };
         let known = self.all.read().unwrap_or_else(PoisonError::into_inner);
         let mut result = verify_chain(&certificate, &known, others, now);
+        let has_only_extra = known.len() == self.extra.len();
         drop(known);
-        if is_unknown(&result) {
+        if is_unknown(&result) || (result.is_err() && has_only_extra) {
             let mut current = self.extra.clone();
             add_system_roots(&mut current);
             result = verify_chain(&certificate, &current, others, now);

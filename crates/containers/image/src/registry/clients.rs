@@ -22,7 +22,7 @@ pub(super) struct Clients {
     pub upload: Client,
 }
 
-/// Builds the clients. Blocks while the system's root certificates are read.
+/// Builds the clients.
 pub(super) fn build_clients(
     options: &RegistryOptions,
     certificate: Arc<ClientCertificate>,

@@ -187,21 +187,12 @@ impl Http {
     }
 
     async fn clients(&self) -> Result<&Clients, Failure> {
-        let options = self.options.clone();
-        let certificate = self.certificate.clone();
-        let sends_certificate = self.sends_certificate;
-        let names = self.names.clone();
-        self.clients
-            .get_or_try_init(async || {
-                // Reading the system's certificates takes time.
-                let built = tokio::task::spawn_blocking(move || {
-                    build_clients(&options, certificate, sends_certificate, names)
-                })
-                .await;
-                built.unwrap_or_else(|_| Err(anyhow::anyhow!("the setup was interrupted")))
-            })
-            .await
-            .map_err(|e| Failure::Permanent(PermanentFailure::Setup(format!("{e:#}"))))
+        let build = || {
+            let (certificate, names) = (self.certificate.clone(), self.names.clone());
+            std::future::ready(build_clients(&self.options, certificate, self.sends_certificate, names))
+        };
+        let built = self.clients.get_or_try_init(build).await;
+        built.map_err(|e| Failure::Permanent(PermanentFailure::Setup(format!("{e:#}"))))
     }
 
     /// Sends a request and retries transient failures.

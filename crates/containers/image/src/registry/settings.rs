@@ -36,6 +36,12 @@ impl RegistryClient {
         *self.http.settings.write() = settings;
     }
 
+    /// Finds out how a registry is reached, which its first request would otherwise have to wait for. The
+    /// connection stays open for that request.
+    pub async fn find_route(&self, registry: &str) {
+        self.http.base_url(registry).await;
+    }
+
     /// Parses an image name. If it contains no registry, uses the default one.
     pub fn parse_name(&self, text: &str) -> Result<ImageName, ImageNameError> {
         match &self.http.settings.read().default {

@@ -115,7 +115,7 @@ pub(super) fn build_client_config(
 ) -> Result<ClientConfig> {
     let mut roots = RootCertStore::empty();
     extra_roots.iter().try_for_each(|pem| add_certificates(&mut roots, pem))?;
-    let roots = MachineRoots::new(roots);
+    let roots = MachineRoots::deferred(roots);
     let builder = configure_client_trusting(ServerVerifier { roots, certificate: certificate.clone() })?;
     // The default is empty, so the resolver then has no certificate to send.
     let sent = if sends_certificate { certificate } else { Arc::default() };

@@ -240,4 +240,15 @@ async fn a_machine_without_ca_certificates_names_the_package_and_needs_no_restar
     assert!(error.to_string().ends_with("install the package ca-certificates"), "{error}");
     std::fs::write(std::env::var_os("SSL_CERT_FILE").unwrap(), ca.pem()).unwrap();
     client.resolve(&name, /* credentials */ None).await.unwrap();
+
+    // A server of a given CA needs none of the machine's. So the client has not read them before they vanish.
+    let own = Authority::new("own");
+    let port = start_tls_proxy(registry.address, &own, ClientCertificates::None).await;
+    let own_name = format!("127.0.0.1:{port}/app").parse().unwrap();
+    let options = RegistryOptions { extra_roots: vec![own.pem()], ..RegistryOptions::default() };
+    let client = RegistryClient::new(options);
+    client.resolve(&own_name, /* credentials */ None).await.unwrap();
+    std::fs::write(std::env::var_os("SSL_CERT_FILE").unwrap(), "").unwrap();
+    let error = client.resolve(&name, /* credentials */ None).await.unwrap_err();
+    assert!(matches!(error, RegistryError::Tls { .. }), "{error}");
 }
