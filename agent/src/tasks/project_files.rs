@@ -9,7 +9,10 @@
 //! |---|---|
 //! | `VERSION` | a listing |
 //! | `DIGEST` | a chunk |
-//! | `VERSION.UID.GID.NUMBER` | the assembled file of entry `NUMBER`, which tasks share by hard links |
+//! | `ENTRY.STACK.UID.GID` | an assembled file, which a stack's tasks share by hard links |
+//!
+//! `ENTRY` is the digest of the file's entry, so a new version only assembles the files that have changed.
+//! `STACK` is the digest of the stack's name. Stacks share no file, because its locks would connect them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, Permissions};
@@ -209,18 +212,19 @@ impl ProjectFiles {
     /// Creates the files of a version at `path`, which is in the same file system and will be mounted
     /// read-only. Blocks.
     ///
-    /// Regular files are hard links that all tasks with the same owner share. Directories are not shared,
-    /// because the mount points of a task's other mounts are created in them.
-    pub(crate) fn link_files(&self, version: &str, path: &Path, owner: Owner) -> io::Result<()> {
+    /// Regular files are hard links that all tasks of `stack` with the same owner share. Directories are not
+    /// shared, because the mount points of a task's other mounts are created in them.
+    pub(crate) fn link_files(&self, stack: &str, version: &str, path: &Path, owner: Owner) -> io::Result<()> {
         let listing = self.read_listing(version)?;
+        let stack = digest_chunk(stack.as_bytes());
         let _writing = self.writing.lock();
         // `write_to` creates directories and symbolic links itself, and calls the closure for each regular
         // file.
-        listing.write_to(path, &mut |number, entry, file_path| {
+        listing.write_to(path, &mut |_, entry, file_path| {
             let (user, group) = owner.find_ids(entry);
-            let shared = self.directory.join(format!("{version}.{user}.{group}.{number}"));
-            if shared.exists() {
-                return fs::hard_link(&shared, file_path);
+            let shared = self.directory.join(format!("{}.{stack}.{user}.{group}", digest_entry(entry)));
+            if if_exists(fs::hard_link(&shared, file_path))?.is_some() {
+                return Ok(());
             }
             self.check_room(entry.size)?;
             self.write_file(entry, file_path, owner, Durability::None)?;
@@ -301,6 +305,7 @@ impl ProjectFiles {
             // nothing yet. `retained` is `None` now, so the call for the next assignment tries again.
             let Ok(listing) = self.read_listing(version) else { return };
             needed.extend(listing.chunks().map(|(digest, _)| digest.to_owned()));
+            needed.extend(listing.entries.iter().map(digest_entry));
         }
         for entry in fs::read_dir(&self.directory).into_iter().flatten().flatten() {
             let name = entry.file_name();
@@ -318,6 +323,11 @@ impl ProjectFiles {
     }
 }
 
+/// Returns a digest of the path, the content and all attributes of an entry.
+fn digest_entry(entry: &ProjectEntry) -> String {
+    digest_chunk(&entry.encode_to_vec())
+}
+
 /// Sets the owner of the directories and links of a listing that was written to `root`.
 fn set_owner(listing: &ProjectListing, root: &Path, owner: Owner) -> io::Result<()> {
     // Inner entries come first, so that the new owner cannot replace a directory on the way to them.
@@ -330,11 +340,40 @@ fn set_owner(listing: &ProjectListing, root: &Path, owner: Owner) -> io::Result<
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::MetadataExt;
+
     use nix::mount::{MsFlags, mount};
     use nix::sched::{CloneFlags, unshare};
     use wharf_runtime::namespace_thread::run_on_new_thread;
 
     use super::*;
+
+    #[test]
+    fn a_new_version_assembles_only_the_files_that_have_changed() {
+        let (cache, tasks) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let files = ProjectFiles::new(cache.path().to_owned());
+        let own = fs::metadata(cache.path()).unwrap();
+        let owner = Owner { user: (own.uid(), own.gid()), first_id: 0 };
+        let start = |stack: &str, version: &str| {
+            let entries = [("changed", version), ("same", "text")].map(|(path, content)| {
+                let digest = digest_chunk(content.as_bytes());
+                files.store(&digest, content.as_bytes()).unwrap();
+                let (path, size) = (path.to_owned(), content.len() as u64);
+                ProjectEntry { path, size, mode: 0o644, chunks: vec![digest], ..ProjectEntry::default() }
+            });
+            files.store(version, &ProjectListing::from_entries(entries).encode_to_vec()).unwrap();
+            files.retain([version].into_iter());
+            let path = tasks.path().join(format!("{stack}-{version}"));
+            files.link_files(stack, version, &path, owner).unwrap();
+            assert_eq!(fs::read_to_string(path.join("changed")).unwrap(), version);
+            fs::metadata(path.join("same")).unwrap().ino()
+        };
+        let first = start("shop", "one");
+        assert_eq!(start("shop", "two"), first);
+        assert_ne!(start("blog", "two"), first);
+        let outdated = fs::metadata(tasks.path().join("shop-one/changed")).unwrap();
+        assert_eq!(outdated.nlink(), 1, "the cache has released it");
+    }
 
     #[test]
     fn the_copies_for_many_users_leave_room_for_secrets() {
@@ -355,7 +394,7 @@ mod tests {
             files.store("version", &ProjectListing::from_entries([entry]).encode_to_vec()).unwrap();
             let link = |user: u32| {
                 let owner = Owner { user: (user, user), first_id: 0 };
-                files.link_files("version", &directory.path().join(user.to_string()), owner)
+                files.link_files("shop", "version", &directory.path().join(user.to_string()), owner)
             };
             let error = (0..20).try_for_each(link).unwrap_err();
             assert!(error.to_string().contains("files of projects have filled"), "{error}");

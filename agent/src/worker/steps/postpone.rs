@@ -94,7 +94,7 @@ impl Worker {
         }
 
         let user = spec.user.as_deref().unwrap_or(&image.config.user);
-        Box::pin(self.create_project_files(task.id, spec, &rootfs, user, root_id, &mut mounts))
+        Box::pin(self.create_project_files(task, spec, &rootfs, user, root_id, &mut mounts))
             .await
             .map_err(PreparationFailure::temporary)?;
         let directories = self.plan_directories(task, spec, user);

@@ -499,7 +499,7 @@ impl Worker {
         // The node's id for the container's root user.
         let root_id = user_namespace.map_or(0, UserNamespace::first_host_id);
         let user = spec.user.as_deref().unwrap_or(&image.config.user);
-        Box::pin(self.create_project_files(task.id, spec, rootfs, user, root_id, &mut requests))
+        Box::pin(self.create_project_files(task, spec, rootfs, user, root_id, &mut requests))
             .await
             .map_err(PreparationFailure::temporary)?;
         let directories = self.plan_directories(task, spec, user);

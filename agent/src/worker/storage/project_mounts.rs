@@ -13,6 +13,7 @@ use wharf_runtime::spec::{self as runtime, create_mount_point, resolve_user};
 
 use crate::spec::{MountRequest, MountSource};
 use crate::tasks::project_files::Owner;
+use crate::tasks::task::TaskAssignment;
 use crate::worker::Worker;
 use crate::worker::storage::remove_dir;
 
@@ -24,7 +25,7 @@ impl Worker {
     /// which is looked up in `rootfs`. `first_id` is the node's id for user 0 of the container.
     pub(in crate::worker) async fn create_project_files(
         &self,
-        task: TaskId,
+        task: &TaskAssignment,
         spec: &ContainerSpec,
         rootfs: &Path,
         user: &str,
@@ -38,7 +39,7 @@ impl Worker {
         // user. So that user is needed to choose the owners here.
         let owner = Owner { user: find_user(rootfs, user), first_id };
         let secrets = self.components.secrets.clone();
-        let directory = secrets.project_dir(task);
+        let (directory, stack) = (secrets.project_dir(task.id), task.stack.clone());
         // The version of the files and the path on the node, for the read-only mounts and for the copies.
         let mut linked = Vec::new();
         let mut copied = Vec::new();
@@ -56,7 +57,7 @@ impl Worker {
             remove_dir(&directory)?;
             DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
             for (version, path) in linked {
-                secrets.project_files().link_files(&version, &path, owner)?;
+                secrets.project_files().link_files(&stack, &version, &path, owner)?;
             }
             for (version, path) in copied {
                 let created = secrets.project_files().copy_files(&version, &path, owner);

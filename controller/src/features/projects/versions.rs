@@ -54,6 +54,8 @@ pub(super) struct Versions<'a> {
     stored: BTreeMap<String, Arc<ProjectListing>>,
     /// Cached results of `add_files`.
     compared: BTreeMap<ComparisonKey, Arc<Version>>,
+    /// Ids of chunks, by digest. The listing of the whole project repeats the chunks of its mounts.
+    chunk_ids: BTreeMap<String, Arc<str>>,
 }
 
 /// Identifies the arguments of `add_files` within one request.
@@ -74,6 +76,7 @@ impl<'a> Versions<'a> {
             new: NewContents::default(),
             stored: BTreeMap::new(),
             compared: BTreeMap::new(),
+            chunk_ids: BTreeMap::new(),
         }
     }
 
@@ -149,7 +152,8 @@ impl<'a> Versions<'a> {
         }
         let mut chunk_ids = Vec::new();
         for (digest, size) in listing.chunks() {
-            let id = contents.compute_chunk_id(digest);
+            let cached = self.chunk_ids.entry(digest.to_owned());
+            let id = cached.or_insert_with(|| contents.compute_chunk_id(digest)).clone();
             let size = size as u64;
             match contents.state.project_content(contents.stack, &id) {
                 None => {
