@@ -20,7 +20,7 @@ impl View for v1::Network {
                 && filter.selects_any_node(state, |node| network.nodes.contains_key(&node))
                 && filter.selects_name(&network.name)
         });
-        selected.map(|network| (SortKey::from_name(&network.name), convert_network(state, network)))
+        selected.map(|network| (SortKey::from_name(&network.name), convert_network(filter, state, network)))
     }
 
     fn restrict(&mut self, state: &State, rights: &Rights) -> bool {
@@ -35,15 +35,17 @@ impl View for v1::Network {
 }
 
 /// Converts a network, with its nodes and services.
-fn convert_network(state: &State, network: &model::Network) -> v1::Network {
+fn convert_network(filter: &Filter, state: &State, network: &model::Network) -> v1::Network {
     // The protocol calls the subnets of the nodes `parts`.
     let parts = network.nodes.iter().map(|(id, subnet)| v1::NetworkPart {
         node_id: id.to_string(),
         node: state.node(*id).map(|node| node.name.clone()).unwrap_or_default(),
         subnet: subnet.to_string(),
     });
+    let only_member = filter.service.as_ref().and_then(|name| Some(state.service_named(name)?.id));
+    let members = network.services.iter().filter(|(id, _)| !filter.is_brief || Some(**id) == only_member);
     // A service keeps its virtual IP after it has left the network, for a rollback. It is not listed then.
-    let services = network.services.iter().filter_map(|(id, address)| {
+    let services = members.filter_map(|(id, address)| {
         let service = state.service(*id).filter(|service| state.is_in_network(service, &network.name))?;
         let service_id = id.to_string();
         let service = service.name.to_string();

@@ -11,7 +11,7 @@ use super::schema::ServiceSpec;
 use crate::{engine::Engine, error::ApiError, ids, networks};
 
 /// Largest number of names in one request to the cluster. For more names, all objects are read.
-const MAX_NAMES: usize = 1000;
+pub(super) const MAX_NAMES: usize = 1000;
 
 /// Names of secrets and configs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -70,8 +70,24 @@ impl FileNames {
 impl References {
     /// Reads all networks, and the secrets and configs with these names. Names that do not exist are ignored.
     pub(super) async fn read(engine: &Engine, names: FileNames) -> Result<Self, ApiError> {
+        Self::read_selected(engine, list_request(Kind::Network), names).await
+    }
+
+    /// Reads the references of one service. Clients inspect each service of a list in turn, so the other
+    /// members of the networks are left out.
+    pub(super) async fn read_for(engine: &Engine, service: &v1::Service) -> Result<Self, ApiError> {
+        let request =
+            GetRequest { service: service.name.clone(), brief: true, ..list_request(Kind::Network) };
+        Self::read_selected(engine, request, FileNames::of([service])).await
+    }
+
+    async fn read_selected(
+        engine: &Engine,
+        networks: GetRequest,
+        names: FileNames,
+    ) -> Result<Self, ApiError> {
         let (networks, secrets, configs) = tokio::try_join!(
-            networks::read(engine),
+            engine.get::<v1::Network>(networks),
             read_files(engine, Kind::Secret, names.secrets),
             read_files(engine, Kind::Config, names.configs)
         )?;

@@ -14,7 +14,7 @@ use wharf_proto::v1::{self, GetRequest, Kind, RemoveServiceRequest};
 use super::{
     logs,
     names::{is_run, service_name},
-    references::{FileNames, References},
+    references::{FileNames, MAX_NAMES, References},
     wharf_id,
 };
 use crate::{
@@ -51,16 +51,41 @@ pub(super) async fn read(engine: &Engine, names: Vec<String>) -> Result<Vec<v1::
     Ok(services.into_iter().filter(|service| !is_run(&service.name)).collect())
 }
 
+/// Reads at least the services that `is_wanted` selects. It sees only their brief form, with id and name,
+/// because counting the tasks of all services would take much longer.
+async fn read_matching(
+    engine: &Engine,
+    is_wanted: impl Fn(&v1::Service) -> bool,
+) -> Result<Vec<v1::Service>, ApiError> {
+    let all: Vec<v1::Service> = engine.get(GetRequest { brief: true, ..list_request(Kind::Service) }).await?;
+    let ids: Vec<String> = all.into_iter().filter(is_wanted).map(|service| service.id).collect();
+    if ids.is_empty() {
+        return Ok(Vec::new());
+    }
+    match read(engine, if ids.len() > MAX_NAMES { Vec::new() } else { ids }).await {
+        // One service that was removed in the meantime fails the whole request.
+        Err(error) if error.status == StatusCode::NOT_FOUND => read(engine, Vec::new()).await,
+        services => services,
+    }
+}
+
 /// Finds a service by its id, its name, or a prefix of its id.
 ///
 /// # Errors
 /// 404 if there is none, 400 if several match.
 pub(super) async fn find(engine: &Engine, text: &str) -> Result<v1::Service, ApiError> {
     let missing = || ApiError::not_found(format!("service {text} not found"));
-    // Clients poll services by their full ids. For such an id, only that service is read, and otherwise all
-    // services.
-    let names: Vec<String> = ids::parse_swarm_id(text).map(wharf_id).into_iter().collect();
-    let services = match read(engine, names).await {
+    // Clients poll services by their full ids, which need no search.
+    let services = match ids::parse_swarm_id(text).map(wharf_id) {
+        Some(id) => read(engine, vec![id]).await,
+        None => {
+            let may_match = |service: &v1::Service| {
+                service_name(&service.name) == text || service_id(service).starts_with(text)
+            };
+            read_matching(engine, may_match).await
+        }
+    };
+    let services = match services {
         Err(error) if error.status == StatusCode::NOT_FOUND => return Err(missing()),
         services => services?,
     };
@@ -79,7 +104,15 @@ pub(super) fn service_id(service: &v1::Service) -> String {
 async fn list(engine: &Arc<Engine>, call: &Call) -> Reply {
     let filters = Filters::of(call)?;
     filters.check(&LIST_FILTERS)?;
-    let services = read(engine, Vec::new()).await?;
+    let matches_id_and_name = |service: &v1::Service| {
+        super::matches_prefix(&filters, "id", &[&service_id(service)])
+            && super::matches_prefix(&filters, "name", &[&service_name(&service.name)])
+    };
+    let services = if filters.contains("id") || filters.contains("name") {
+        read_matching(engine, matches_id_and_name).await?
+    } else {
+        read(engine, Vec::new()).await?
+    };
     let selected: Vec<&v1::Service> = services
         .iter()
         .filter(|service| {
@@ -87,8 +120,7 @@ async fn list(engine: &Arc<Engine>, call: &Call) -> Reply {
             // client did not create them, so `docker stack deploy --prune` would remove them.
             !service.removing
                 && service.spec.as_ref().is_none_or(|spec| spec.declared_by.is_none())
-                && super::matches_prefix(&filters, "id", &[&service_id(service)])
-                && super::matches_prefix(&filters, "name", &[&service_name(&service.name)])
+                && matches_id_and_name(service)
                 && filters.matches("mode", &service.mode)
                 && filters.matches("runtime", "container")
         })
@@ -104,7 +136,7 @@ async fn list(engine: &Arc<Engine>, call: &Call) -> Reply {
 
 async fn inspect(engine: &Arc<Engine>, call: &Call, name: &str) -> Reply {
     let service = find(engine, name).await?;
-    let references = References::read(engine, FileNames::of([&service])).await?;
+    let references = References::read_for(engine, &service).await?;
     let with_status = false;
     let mut described = describe::service(&service, &references, with_status);
     if call.flag("insertDefaults") {

@@ -5,7 +5,6 @@ mod describe;
 use std::{collections::HashMap, sync::Arc};
 
 use http::{Method, StatusCode};
-use serde_json::Value;
 use wharf_model::ids::NodeId;
 use wharf_proto::v1::{self, GetRequest, Kind};
 
@@ -155,19 +154,14 @@ async fn list(engine: &Arc<Engine>, call: &Call) -> Reply {
     let selected: Vec<&ServiceTask> = selected.collect();
     let names = FileNames::of(selected.iter().map(|task| &*task.service));
     let references = References::read(engine, names).await?;
-    let mut describer = Describer::new(&references);
-    let mut described: Vec<Value> = Vec::new();
-    for task in selected {
-        // A task has the labels of its service.
-        if filters.matches_labels(&describer.labels(task)) {
-            described.push(describer.describe(task));
-        }
-    }
-    reply::json(StatusCode::OK, &described)
+    let describer = Describer::new(&references, &selected);
+    // A task has the labels of its service.
+    let labelled = selected.into_iter().filter(|task| filters.matches_labels(describer.get_labels(task)));
+    reply::json_list(&Vec::from_iter(labelled), |task| describer.describe(task))
 }
 
 async fn inspect(engine: &Arc<Engine>, id: &str) -> Reply {
     let task = find(engine, id).await?;
-    let references = References::read(engine, FileNames::of([&*task.service])).await?;
-    reply::json(StatusCode::OK, &Describer::new(&references).describe(&task))
+    let references = References::read_for(engine, &task.service).await?;
+    reply::json(StatusCode::OK, &Describer::new(&references, &[&task]).describe(&task))
 }

@@ -1,7 +1,8 @@
 //! Converts tasks of services to the format of Docker's API, for `docker service ps` and `docker inspect`.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
+use serde::Serialize;
 use serde_json::{Value, json};
 use wharf_model::{
     DesiredState, INGRESS_NETWORK, NodeState, TaskState,
@@ -16,19 +17,64 @@ use crate::{
         describe::restore_spec,
         names::service_name,
         references::{References, with_prefix},
-        schema::ServiceSpec,
         services::{effective_template_version, is_job},
         swarm_id,
     },
     times,
 };
 
-/// Describes tasks. The tasks of a service share their spec, so each spec is converted only once and then
-/// cached.
+/// Describes tasks. They share their specs and networks, so each of these is converted only once.
 pub(super) struct Describer<'a> {
-    references: &'a References,
     /// Spec of each service with one of its templates, by the service's id and the template's version.
-    specs: HashMap<(String, u64), ServiceSpec>,
+    specs: HashMap<&'a str, BTreeMap<u64, SharedSpec>>,
+    /// Networks of the tasks with their descriptions, by name.
+    networks: HashMap<&'a str, (&'a v1::Network, Value)>,
+}
+
+/// Settings that the tasks of one template have in common.
+struct SharedSpec {
+    labels: BTreeMap<String, String>,
+    template: Value,
+}
+
+/// Task in Docker's format.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct DescribedTask<'a> {
+    created_at: String,
+    desired_state: String,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    generic_resources: Vec<Value>,
+    #[serde(rename = "ID")]
+    id: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    job_iteration: Option<Version>,
+    labels: BTreeMap<String, String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    networks_attachments: Vec<Attachment<'a>>,
+    #[serde(rename = "NodeID", skip_serializing_if = "Option::is_none")]
+    node_id: Option<String>,
+    #[serde(rename = "ServiceID")]
+    service_id: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    slot: Option<u64>,
+    spec: Option<&'a Value>,
+    status: Value,
+    updated_at: String,
+    version: Version,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Version {
+    index: u64,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Attachment<'a> {
+    addresses: [String; 1],
+    network: &'a Value,
 }
 
 /// Returns Docker's name of a task: the task `shop/web.1` of the service `shop/web` is `shop_web.1`.
@@ -37,94 +83,93 @@ pub(super) fn docker_name(task: &str, service: &str) -> String {
 }
 
 impl<'a> Describer<'a> {
-    pub(super) fn new(references: &'a References) -> Self {
-        Describer { references, specs: HashMap::new() }
+    /// Prepares the descriptions of `tasks`.
+    pub(super) fn new(references: &'a References, tasks: &[&'a ServiceTask]) -> Self {
+        let mut describer = Describer { specs: HashMap::new(), networks: HashMap::new() };
+        for &ServiceTask { task, service } in tasks {
+            let versions = describer.specs.entry(service.id.as_str()).or_default();
+            versions.entry(task.template).or_insert_with(|| convert_spec(service, task.template, references));
+        }
+        let addresses = tasks.iter().flat_map(|found| &found.task.addresses);
+        let used = BTreeSet::from_iter(addresses.map(|address| &address.network));
+        for network in references.networks.iter().filter(|network| used.contains(&network.name)) {
+            describer.networks.insert(network.name.as_str(), (network, describe_network(network)));
+        }
+        describer
     }
 
-    /// Returns the spec of the service, with the template from which the task was created.
-    fn spec(&mut self, task: &ServiceTask) -> &ServiceSpec {
-        let ServiceTask { task, service } = task;
-        let references = self.references;
-        self.specs.entry((service.id.clone(), task.template)).or_insert_with(|| {
-            let mut wharf_spec = service.spec.clone().unwrap_or_default();
-            if let Some(version) = service.history.iter().find(|version| version.version == task.template) {
-                wharf_spec.template.clone_from(&version.template);
-            }
-            restore_spec(&service.name, &wharf_spec, references)
-        })
+    fn find_spec(&self, task: &ServiceTask) -> Option<&SharedSpec> {
+        self.specs.get(task.service.id.as_str())?.get(&task.task.template)
     }
 
     /// Returns the labels of the task's service.
-    pub(super) fn labels(&mut self, task: &ServiceTask) -> BTreeMap<String, String> {
-        self.spec(task).labels.clone()
+    pub(super) fn get_labels(&self, task: &ServiceTask) -> &BTreeMap<String, String> {
+        static NO_LABELS: BTreeMap<String, String> = BTreeMap::new();
+        self.find_spec(task).map_or(&NO_LABELS, |spec| &spec.labels)
     }
 
-    pub(super) fn describe(&mut self, task: &ServiceTask) -> Value {
-        let spec = json!(self.spec(task).task_template);
+    pub(super) fn describe(&self, task: &ServiceTask) -> DescribedTask<'_> {
+        let spec = self.find_spec(task).map(|spec| &spec.template);
         let ServiceTask { task, service } = task;
-        let node = task.node_id.parse().map_or_else(|_| String::new(), |id: NodeId| ids::node_id(id.0));
-        let mut value = json!({
-            "ID": swarm_id(&task.id),
-            "Version": { "Index": task.since },
-            "CreatedAt": times::rfc3339(task.created),
-            "UpdatedAt": times::rfc3339(task.since),
-            "Labels": {},
-            "Spec": spec,
-            "ServiceID": swarm_id(&service.id),
-            "Status": describe_status(task),
-            "DesiredState": desired_state(task, service),
+        let attachments = task.addresses.iter().filter_map(|address| {
+            let (network, described) = self.networks.get(address.network.as_str())?;
+            Some(Attachment { addresses: [with_prefix(&address.address, network)], network: described })
         });
-        if !node.is_empty() {
-            value["NodeID"] = json!(node);
-        }
-        // Wharf counts slots from 1, and has 0 for the tasks of global services, which have no slot. Docker
-        // also counts from 1, except for jobs, where it starts at 0.
-        match task.slot {
-            0 => {}
-            slot if is_job(service) => value["Slot"] = json!(slot - 1),
-            slot => value["Slot"] = json!(slot),
-        }
-        if is_job(service) {
-            value["JobIteration"] = json!({ "Index": effective_template_version(service, task) });
-        }
-        let attachments: Vec<Value> =
-            task.addresses.iter().filter_map(|address| self.attachment(address)).collect();
-        if !attachments.is_empty() {
-            value["NetworksAttachments"] = json!(attachments);
-        }
         let devices = task.devices.iter().filter_map(|device| device.split_once('='));
-        let devices: Vec<Value> = devices
-            .map(|(kind, name)| json!({ "NamedResourceSpec": { "Kind": kind, "Value": name } }))
-            .collect();
-        if !devices.is_empty() {
-            value["GenericResources"] = json!(devices);
+        DescribedTask {
+            created_at: times::rfc3339(task.created),
+            desired_state: desired_state(task, service).to_owned(),
+            generic_resources: devices
+                .map(|(kind, name)| json!({ "NamedResourceSpec": { "Kind": kind, "Value": name } }))
+                .collect(),
+            id: swarm_id(&task.id),
+            job_iteration: is_job(service)
+                .then(|| Version { index: effective_template_version(service, task) }),
+            labels: BTreeMap::new(),
+            networks_attachments: attachments.collect(),
+            node_id: task.node_id.parse().ok().map(|id: NodeId| ids::node_id(id.0)),
+            service_id: swarm_id(&service.id),
+            // Wharf counts slots from 1, and has 0 for the tasks of global services, which have no slot.
+            // Docker also counts from 1, except for jobs, where it starts at 0.
+            slot: (task.slot != 0).then(|| u64::from(task.slot) - u64::from(is_job(service))),
+            spec,
+            status: describe_status(task),
+            updated_at: times::rfc3339(task.since),
+            version: Version { index: task.since },
         }
-        value
     }
+}
 
-    fn attachment(&self, address: &v1::TaskAddress) -> Option<Value> {
-        let network = self.references.networks.iter().find(|network| network.name == address.network)?;
-        let settings = network.spec.clone().unwrap_or_default();
-        let is_overlay = matches!(settings.driver.as_str(), "" | "overlay");
-        let described = json!({
-            "ID": networks::id_of(network),
-            "Version": { "Index": network.created },
-            "CreatedAt": times::rfc3339(network.created),
-            "UpdatedAt": times::rfc3339(network.created),
-            "Spec": {
-                "Name": network.name,
-                "Labels": settings.labels,
-                "DriverConfiguration": { "Name": if is_overlay { "overlay" } else { settings.driver.as_str() } },
-                "Internal": settings.internal,
-                "Attachable": settings.attachable,
-                "Ingress": network.name == INGRESS_NETWORK,
-                "Scope": "swarm",
-            },
-            "DriverState": { "Name": "overlay" },
-            "IPAMOptions": { "Driver": { "Name": "default" }, "Configs": [{ "Subnet": network.subnet }] },
-        });
-        Some(json!({ "Network": described, "Addresses": [with_prefix(&address.address, network)] }))
+/// Converts the spec of a service, with the template of this version.
+fn convert_spec(service: &v1::Service, template: u64, references: &References) -> SharedSpec {
+    let mut wharf_spec = service.spec.clone().unwrap_or_default();
+    if let Some(version) = service.history.iter().find(|version| version.version == template) {
+        wharf_spec.template.clone_from(&version.template);
     }
+    let spec = restore_spec(&service.name, &wharf_spec, references);
+    SharedSpec { template: json!(spec.task_template), labels: spec.labels }
+}
+
+fn describe_network(network: &v1::Network) -> Value {
+    let settings = network.spec.clone().unwrap_or_default();
+    let is_overlay = matches!(settings.driver.as_str(), "" | "overlay");
+    json!({
+        "ID": networks::id_of(network),
+        "Version": { "Index": network.created },
+        "CreatedAt": times::rfc3339(network.created),
+        "UpdatedAt": times::rfc3339(network.created),
+        "Spec": {
+            "Name": network.name,
+            "Labels": settings.labels,
+            "DriverConfiguration": { "Name": if is_overlay { "overlay" } else { settings.driver.as_str() } },
+            "Internal": settings.internal,
+            "Attachable": settings.attachable,
+            "Ingress": network.name == INGRESS_NETWORK,
+            "Scope": "swarm",
+        },
+        "DriverState": { "Name": "overlay" },
+        "IPAMOptions": { "Driver": { "Name": "default" }, "Configs": [{ "Subnet": network.subnet }] },
+    })
 }
 
 /// Returns the desired state of a task. As in a swarm, tasks of jobs have `complete` instead of `running`,
@@ -228,7 +273,8 @@ mod tests {
     #[test]
     fn tasks_have_all_fields_that_clients_read() {
         let references = references();
-        let described = Describer::new(&references).describe(&task(|_| ()));
+        let task = task(|_| ());
+        let described = json!(Describer::new(&references, &[&task]).describe(&task));
         assert_eq!(described["Spec"]["ContainerSpec"]["Image"], "web:1", "a task keeps its template");
         assert_eq!((&described["Slot"], &described["NodeID"]), (&json!(2), &json!(ids::node_id(1))));
         assert_eq!(described["ServiceID"], ids::swarm_id(5));
@@ -263,7 +309,8 @@ mod tests {
     fn tasks_of_jobs_have_other_slots_and_desired_states() {
         let mut job = task(|task| task.template = 2);
         Arc::make_mut(&mut job.service).mode = "replicated-job".to_owned();
-        let described = Describer::new(&references()).describe(&job);
+        let references = references();
+        let described = json!(Describer::new(&references, &[&job]).describe(&job));
         assert_eq!((&described["Slot"], &described["JobIteration"]), (&json!(1), &json!({ "Index": 2 })));
         assert_eq!(described["DesiredState"], "complete");
     }
