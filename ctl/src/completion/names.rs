@@ -7,8 +7,10 @@ use crate::{
     login::{EnvironmentLogin, GlobalOptions},
     output,
 };
+use futures::future::join_all;
 use std::time::Duration;
-use wharf_proto::v1::GetRequest;
+use tokio::time::timeout;
+use wharf_proto::v1::{GetRequest, Kind};
 
 /// Timeout of each request. The user cannot type until the shell has the result.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -31,14 +33,15 @@ pub(super) async fn find(wanted: &Names, context: Option<String>, controllers: V
         Client::open(context.as_deref(), &controllers, LOOKUP_TIMEOUT)
     };
     let Ok(client) = client else { return Vec::new() };
-    let mut names = Vec::new();
-    for &kind in kinds {
-        // A stale list is acceptable, and does not need a leader.
-        let request = GetRequest { stale: true, ..list_request(kind) };
-        if let Ok(Ok(found)) = tokio::time::timeout(LOOKUP_TIMEOUT, client.get(&request)).await {
-            names.extend(found.iter().map(output::object_name));
-        }
-    }
+    // A stale list is acceptable, and does not need a leader. Brief services and stacks count no tasks.
+    let requests = Vec::from_iter(kinds.iter().map(|&kind| GetRequest {
+        stale: true,
+        brief: matches!(kind, Kind::Service | Kind::Stack),
+        ..list_request(kind)
+    }));
+    let lists = join_all(requests.iter().map(|request| timeout(LOOKUP_TIMEOUT, client.get(request)))).await;
+    let found = lists.iter().flatten().flatten().flatten();
+    let mut names = Vec::from_iter(found.map(output::object_name));
     names.sort();
     names.dedup();
     names

@@ -20,13 +20,14 @@ use crate::{
 };
 use std::{
     cmp::Reverse,
+    collections::BTreeMap,
     io::{Write, stdout},
 };
 use wharf_model::TaskState;
 use wharf_proto::{
     display::{describe_routes, describe_waits, format_resources, list_further_settings},
     kinds::{Described, Description, FromObject, JOBS, KINDS, SERVICES, STACKS, TASKS},
-    v1::{Event, GetRequest, ImageUpdate, Kind, Network, Object, Reservation, Route, Service, Stack, Task},
+    v1::{Event, GetRequest, ImageUpdate, Kind, Network, Object, Reservation, Route, Service, Task, object},
 };
 use wharf_units::text::{clean_output_line, escape_value};
 
@@ -52,16 +53,34 @@ pub(crate) async fn describe(client: &Client, args: &Describe) -> Result<()> {
         )));
     }
     let name = full_name(client, kind.kind, &name).await?;
-    let request = GetRequest { names: vec![name.clone()], all: true, ..list_request(kind.kind) };
+    // If no controller can be reached, each of the requests would try all of them in turn.
+    client.connect().await?;
+    let all_events = list_request(Kind::Event);
+    let (text, events) = tokio::join!(describe_object(client, kind, &name), client.get(&all_events));
+    let text = text? + &format_recent_events(&into_events(events?), &name);
+    write!(stdout().lock(), "{}", clean_lines(&text, use_colours()))?;
+    Ok(())
+}
+
+/// Returns the details of the object with a full name.
+async fn describe_object(client: &Client, kind: &Description, name: &str) -> Result<String> {
+    if kind.kind == Kind::Stack {
+        return describe_stack(client, name).await;
+    }
+    let request = GetRequest { names: vec![name.to_owned()], all: true, ..list_request(kind.kind) };
     let found = client.get(&request).await?;
-    let missing = || Failure::missing(kind.name, &name);
-    let mut text = match kind.kind {
-        Kind::Stack => describe_stack(client, into_stacks(found).first().ok_or_else(missing)?).await?,
+    let missing = || Failure::missing(kind.name, name);
+    Ok(match kind.kind {
         Kind::Service => {
             let found = into_services(found);
-            let networks = networks::list_networks(client, &found).await?;
             let service = found.first().ok_or_else(missing)?;
-            describe_service(client, service, &networks, &list_routes(client, &service.owner).await).await?
+            let own_tasks = GetRequest { service: service.name.clone(), ..list_request(Kind::Task) };
+            let (networks, routes, tasks) = tokio::join!(
+                networks::list_networks(client, &found),
+                list_routes(client, &service.owner),
+                client.get(&own_tasks)
+            );
+            describe_service(service, &networks?, &routes, &tasks?)
         }
         // A task that was replaced has the same name as its successor. The newest one comes first in the
         // response.
@@ -78,10 +97,7 @@ pub(crate) async fn describe(client: &Client, args: &Describe) -> Result<()> {
             [details, format_tasks(&tasks), format_reservations(tasks)].concat()
         }
         _ => found.first().and_then(Object::message).map(format_details).ok_or_else(missing)?,
-    };
-    text.push_str(&format_recent_events(&into_events(client.get(&list_request(Kind::Event)).await?), &name));
-    write!(stdout().lock(), "{}", clean_lines(&text, use_colours()))?;
-    Ok(())
+    })
 }
 
 /// Returns the kind and the name of the object. Without a kind, the name determines it.
@@ -169,7 +185,24 @@ fn format_reservations(tasks: Vec<Object>) -> String {
     format!("\nResources:\n{}", fit_table(vec!["TASK", "RESERVED", "LIMITS"], rows.collect()).render())
 }
 
-async fn describe_stack(client: &Client, stack: &Stack) -> Result<String> {
+async fn describe_stack(client: &Client, name: &str) -> Result<String> {
+    let named = GetRequest { names: vec![name.to_owned()], ..list_request(Kind::Stack) };
+    let own_tasks = names::select_stack(Kind::Task, name.to_owned());
+    let (found, members, routes, tasks) = tokio::join!(
+        client.get(&named),
+        list_services_and_networks(client, name),
+        list_routes(client, name),
+        client.get(&own_tasks)
+    );
+    let stack = into_stacks(found?).into_iter().next().ok_or_else(|| Failure::missing(STACKS.name, name))?;
+    let (services, networks) = members?;
+    let mut tasks_by_service: BTreeMap<String, Vec<Object>> = BTreeMap::new();
+    for listed in tasks? {
+        if let Some(object::Object::Task(task)) = &listed.object {
+            let service = task.service.clone();
+            tasks_by_service.entry(service).or_default().push(listed);
+        }
+    }
     let mut text = String::new();
     add_line(&mut text, "Stack", &stack.name);
     // An undeclared stack has no Compose file, and so no version. It only groups containers by a label, as
@@ -177,13 +210,10 @@ async fn describe_stack(client: &Client, stack: &Stack) -> Result<String> {
     if !stack.undeclared {
         add_line(&mut text, "Version", &stack.version.to_string());
     }
-    add_line(&mut text, "Running", &wharf_proto::display::format_stack_running(stack, " of "));
+    add_line(&mut text, "Running", &wharf_proto::display::format_stack_running(&stack, " of "));
     add_line(&mut text, "Created", &format_timestamp(stack.created));
     add_line(&mut text, "Updated", &format_timestamp(stack.updated));
     add_line(&mut text, "Volumes", &stack.volumes.keys().cloned().collect::<Vec<_>>().join(", "));
-    let services = into_services(client.get(&names::select_stack(Kind::Service, stack.name.clone())).await?);
-    let routes = list_routes(client, &stack.name).await;
-    let networks = networks::list_networks(client, &services).await?;
     let in_stack = networks.iter().filter(|network| network.stack == stack.name);
     add_line(
         &mut text,
@@ -192,9 +222,17 @@ async fn describe_stack(client: &Client, stack: &Stack) -> Result<String> {
     );
     for found in &services {
         text.push('\n');
-        text.push_str(&describe_service(client, found, &networks, &routes).await?);
+        let tasks = tasks_by_service.remove(&found.name).unwrap_or_default();
+        text.push_str(&describe_service(found, &networks, &routes, &tasks));
     }
     Ok(text)
+}
+
+/// Returns the services of a stack, and all networks if the services use any.
+async fn list_services_and_networks(client: &Client, stack: &str) -> Result<(Vec<Service>, Vec<Network>)> {
+    let services = into_services(client.get(&names::select_stack(Kind::Service, stack.to_owned())).await?);
+    let networks = networks::list_networks(client, &services).await?;
+    Ok((services, networks))
 }
 
 /// Returns the HTTP routes of a stack, or none if the request fails, as it does with controllers that do not
@@ -267,12 +305,7 @@ fn add_resources_and_placement(text: &mut String, service: &Service) {
 }
 
 /// Returns the details of a service, followed by tables of its tasks, its job runs and its versions.
-async fn describe_service(
-    client: &Client,
-    service: &Service,
-    networks: &[Network],
-    routes: &[Route],
-) -> Result<String> {
+fn describe_service(service: &Service, networks: &[Network], routes: &[Route], tasks: &[Object]) -> String {
     let mut text = String::new();
     add_line(&mut text, "Service", &service.name);
     add_line(&mut text, "Id", &service.id);
@@ -323,8 +356,7 @@ async fn describe_service(
         add_line(&mut text, label, &link);
     }
     text.push_str(&format_settings(service));
-    let tasks = GetRequest { service: service.name.clone(), ..list_request(Kind::Task) };
-    text.push_str(&format_tasks(&client.get(&tasks).await?));
+    text.push_str(&format_tasks(tasks));
     if !service.runs.is_empty() {
         text.push('\n');
         text.push_str(&run_table(service).render());
@@ -333,5 +365,5 @@ async fn describe_service(
         text.push('\n');
         text.push_str(&crate::steps::versions::version_table(service, &Default::default()).render());
     }
-    Ok(text)
+    text
 }

@@ -27,8 +27,16 @@ pub(crate) async fn fetch_certificates(client: &Client) -> Result<SiteCertificat
 /// # Errors
 /// If standard output cannot be written.
 pub(crate) async fn print_stack_routes(client: &Client, stack: &str) -> Result<()> {
+    print_routes(client, stack, fetch_routes(client, stack).await).await
+}
+
+/// Works as [`print_stack_routes`], with the result of [`fetch_routes`].
+///
+/// # Errors
+/// If standard output cannot be written.
+pub(crate) async fn print_routes(client: &Client, stack: &str, fetched: Result<Routes>) -> Result<()> {
     // The stack already runs, so the command must not fail because of a change of the leader.
-    let Ok(Routes { routes, .. }) = fetch_routes(client, stack).await else { return Ok(()) };
+    let Ok(Routes { routes, .. }) = fetched else { return Ok(()) };
     let urls = list_urls(&routes);
     let Some(width) = urls.iter().map(|(service, _)| service.len()).max() else { return Ok(()) };
     print_line("Routes:")?;

@@ -20,6 +20,7 @@ mod networks;
 mod projects;
 mod restarting;
 mod rollout_status;
+mod round_trips;
 mod shells;
 mod shortcuts;
 mod stats;

@@ -7,7 +7,6 @@
 use crate::{
     Client, Error, ErrorKind, Result,
     images::{self, CurrentImages, ImageProblem},
-    objects::list_request,
     plan::{PlannedStack, list_outside_services},
     project::{Loader, StoredProject},
     request_id,
@@ -16,9 +15,7 @@ use crate::{
 };
 use std::{collections::BTreeMap, path::Path, time::Duration};
 use wharf_compose::{Diagnostic, Diagnostics, LoadInput, Loaded, OrphanSettings, Project, convert};
-use wharf_proto::v1::{
-    ApplyStackRequest, Kind, PlanIntent, PlanStackResponse, Registry, StackSpec, WriteResponse,
-};
+use wharf_proto::v1::{ApplyStackRequest, PlanIntent, PlanStackResponse, StackSpec, WriteResponse};
 
 /// Name that the text of [`Stack::parse`] has in diagnostics.
 const FILE_NAME: &str = "compose.yaml";
@@ -162,8 +159,7 @@ impl Client {
     /// # Errors
     /// As [`Client::call`].
     pub async fn pin_stack(&self, spec: &mut StackSpec) -> Result<Vec<ImageProblem>> {
-        let registries: Vec<Registry> = self.list(&list_request(Kind::Registry)).await?;
-        let current = CurrentImages::fetch(self, &spec.name).await?;
+        let (current, registries) = CurrentImages::fetch_with_registries(self, &spec.name).await?;
         let short_names = images::ShortNames::find(spec);
         images::qualify_images(images::list_images(spec), images::find_default_registry(&registries));
         // A name without a registry must not silently lead to another registry than the service uses now.

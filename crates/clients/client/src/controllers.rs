@@ -54,6 +54,7 @@ pub trait Hooks: Send + Sync {
     fn prepare_write(&self, _headers: &mut MetadataMap) {}
 
     /// Runs once for a call that has been failing for a second, and will be retried for the `remaining` time.
+    /// Calls that fail at the same time share one report.
     fn report_retries(&self, _cause: &Error, _remaining: Duration) {}
 }
 
@@ -71,6 +72,8 @@ pub struct Controllers {
     connection: Mutex<Option<Connected>>,
     /// True once any controller has accepted a connection.
     has_connected: AtomicBool,
+    /// Held by the call that has reported its retries, until it ends.
+    reporting: Mutex<()>,
 }
 
 /// Failure of one attempt of a call.
@@ -90,6 +93,7 @@ impl Controllers {
             hooks: Arc::new(()),
             connection: Mutex::default(),
             has_connected: AtomicBool::new(false),
+            reporting: Mutex::default(),
         }
     }
 
@@ -102,7 +106,7 @@ impl Controllers {
         let started = Instant::now();
         let deadline = started + self.timeout;
         let mut last_error = describe_timeout(self.timeout);
-        let mut is_reported = false;
+        let mut report = None;
         for delay in retry_delays(RETRY_DELAY) {
             let attempt_started = Instant::now();
             match timeout_at(deadline, self.attempt(&call)).await {
@@ -121,9 +125,12 @@ impl Controllers {
             if Instant::now() + delay >= end_of_retries {
                 break;
             }
-            if started.elapsed() >= RETRY_NOTICE_DELAY && !is_reported {
-                is_reported = true;
-                self.hooks.report_retries(&last_error, end_of_retries.duration_since(Instant::now()));
+            if started.elapsed() >= RETRY_NOTICE_DELAY && report.is_none() {
+                let reporting = self.reporting.try_lock();
+                if reporting.is_ok() {
+                    self.hooks.report_retries(&last_error, end_of_retries.duration_since(Instant::now()));
+                }
+                report = Some(reporting);
             }
             sleep(delay).await;
         }

@@ -30,8 +30,8 @@ use wharf_units::text::quote_word;
 
 /// Longest wait for a registry. A slow name server can take 5 seconds for it, and again for its token server.
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// Number of images that are resolved at the same time.
-const PARALLEL_REQUESTS: usize = 8;
+/// Number of requests to registries at the same time. Each may need one of an account's 64 tunnels.
+pub const PARALLEL_REQUESTS: usize = 32;
 
 /// Reason why an image has no digest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -206,8 +206,20 @@ impl CurrentImages {
     /// # Errors
     /// If the request fails.
     pub async fn fetch(client: &Client, stack: &str) -> Result<Self> {
+        Ok(Self::fetch_with_registries(client, stack).await?.0)
+    }
+
+    /// Works as [`CurrentImages::fetch`], and also returns the cluster's registries.
+    ///
+    /// # Errors
+    /// If a request fails.
+    pub async fn fetch_with_registries(client: &Client, stack: &str) -> Result<(Self, Vec<Registry>)> {
         let request = GetRequest { stack: stack.to_owned(), brief: true, ..list_request(Kind::Service) };
-        let services: Vec<Service> = match client.list(&request).await {
+        let all_registries = list_request(Kind::Registry);
+        let (services, registries) =
+            tokio::join!(client.list::<Service>(&request), client.list::<Registry>(&all_registries));
+        let registries = registries?;
+        let services = match services {
             Err(error) if error.kind == ErrorKind::NotFound => Vec::new(),
             services => services?,
         };
@@ -215,14 +227,10 @@ impl CurrentImages {
         let find_image =
             |service: &Service| Some((service.name.split_once('/')?.1.to_owned(), service_image(service)));
         let mut mirrors = BTreeSet::new();
-        if !services.is_empty() {
-            for Registry { host, mirrors: hosts, .. } in
-                client.list::<Registry>(&list_request(Kind::Registry)).await?
-            {
-                mirrors.extend(hosts.into_iter().map(|mirror| (host.clone(), mirror)));
-            }
+        for registry in &registries {
+            mirrors.extend(registry.mirrors.iter().map(|mirror| (registry.host.clone(), mirror.clone())));
         }
-        Ok(CurrentImages { images: services.iter().filter_map(find_image).collect(), mirrors })
+        Ok((CurrentImages { images: services.iter().filter_map(find_image).collect(), mirrors }, registries))
     }
 
     /// Returns the current image of a service with its digest, if its name and tag are `image`. That may name
@@ -287,9 +295,8 @@ impl PreferredRegistry<'_> {
     ) -> Vec<ImageProblem> {
         // Images that are built or already in use need no request, so services keep them even if the registry
         // does not respond.
-        let is_known = |name: &String| {
-            self.built.contains(name) || current.images.values().any(|image| strip_digest(image) == name)
-        };
+        let used = BTreeSet::from_iter(current.images.values().map(|image| strip_digest(image)));
+        let is_known = |name: &String| self.built.contains(name) || used.contains(name.as_str());
         let names = images.iter().filter_map(|image| self.format_full_image_name(&image.container.image));
         let names: BTreeSet<String> = names.filter(|name| !is_known(name)).collect();
         let answers = ask_all(&names, |name| resolver.has_image(name)).await;

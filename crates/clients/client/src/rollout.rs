@@ -161,6 +161,8 @@ pub struct StateBeforeChange {
     ended: BTreeSet<String>,
     /// IDs of running tasks.
     running: BTreeSet<String>,
+    /// Services as [`record_state`] has read them.
+    pub services: Vec<Service>,
 }
 
 impl StateBeforeChange {
@@ -192,19 +194,26 @@ impl StateBeforeChange {
 pub async fn record_state(client: &Client, stacks: &[&str]) -> Result<StateBeforeChange> {
     let mut before = StateBeforeChange::default();
     for stack in BTreeSet::from_iter(stacks.to_vec()) {
-        for found in client.list::<Stack>(&request_verdicts(stack)).await? {
-            before.releases.record(&found);
+        let verdicts = request_verdicts(stack);
+        let all_tasks = GetRequest { stack: stack.to_owned(), all: true, ..list_request(Kind::Task) };
+        let (found, services, tasks) = tokio::try_join!(
+            client.list::<Stack>(&verdicts),
+            list_stack_services(client, stack),
+            client.list::<Task>(&all_tasks)
+        )?;
+        for found in &found {
+            before.releases.record(found);
         }
-        for service in list_stack_services(client, stack).await? {
+        for service in &services {
             if let Some(run) = service.runs.last() {
                 before.runs.insert(service.name.clone(), run.number);
             }
-            if let Some(rollout) = service.rollout {
-                before.rollouts.insert(service.name, rollout.since);
+            if let Some(rollout) = &service.rollout {
+                before.rollouts.insert(service.name.clone(), rollout.since);
             }
         }
-        let request = GetRequest { stack: stack.to_owned(), all: true, ..list_request(Kind::Task) };
-        for task in into_tasks(client.get(&request).await?) {
+        before.services.extend(services);
+        for task in tasks {
             if is_final(&task) {
                 before.ended.insert(task.id);
             } else if task.state() == Some(TaskState::Running) {

@@ -15,7 +15,7 @@ use crate::{
 };
 use std::{
     ops::Deref,
-    sync::{Arc, atomic::Ordering},
+    sync::{Arc, PoisonError, atomic::Ordering},
     time::Duration,
 };
 use tokio::{sync::Mutex, time::timeout};
@@ -23,7 +23,7 @@ use tonic::{Response, Status};
 pub use wharf_client::{Api, is_transient, objects::*, request_id};
 use wharf_client::{Controllers, Transport, create_api};
 use wharf_identity::{ClientContext, CredentialsCell};
-use wharf_image::registry::Tunnels;
+use wharf_image::registry::{RegistryClient, Tunnels};
 use wharf_proto::v1::{
     GetRequest, Object, certificate_api_client::CertificateApiClient, proxy_api_client::ProxyApiClient,
 };
@@ -54,6 +54,8 @@ pub struct Client {
     pub registry: Option<String>,
     /// Tunnels through a controller to the cluster's registry.
     pub tunnels: Arc<Tunnels>,
+    /// Client for registries, with the certificate for which it was created.
+    registry_client: std::sync::Mutex<Option<(String, RegistryClient)>>,
 }
 
 impl Deref for Client {
@@ -149,7 +151,17 @@ impl Client {
             timeout,
             registry,
             tunnels,
+            registry_client: std::sync::Mutex::default(),
         }
+    }
+
+    /// Returns the command's client for registries, so that its requests share their connections. Calls
+    /// `create` for the first one, and after a renewal of the certificate.
+    pub fn share_registry_client(&self, create: impl FnOnce() -> RegistryClient) -> RegistryClient {
+        let certificate = self.credentials.get().cert_pem().to_owned();
+        let mut shared = self.registry_client.lock().unwrap_or_else(PoisonError::into_inner);
+        shared.take_if(|(known, _)| *known != certificate);
+        shared.get_or_insert_with(|| (certificate, create())).1.clone()
     }
 
     /// Returns whether the client comes from a context, and not from a login through the environment.

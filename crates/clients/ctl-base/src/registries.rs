@@ -30,14 +30,19 @@ pub async fn check_registry(client: &Client, host: &str) -> std::result::Result<
 #[derive(Clone, Debug, Default)]
 pub struct Registries(BTreeMap<String, Registry>);
 
+impl From<Vec<Registry>> for Registries {
+    fn from(listed: Vec<Registry>) -> Self {
+        Registries(listed.into_iter().map(|registry| (registry.host.clone(), registry)).collect())
+    }
+}
+
 impl Registries {
     /// Fetches the registries from the cluster.
     ///
     /// # Errors
     /// If the request fails.
     pub async fn fetch(client: &Client) -> Result<Self> {
-        let found = into_registries(client.get(&list_request(Kind::Registry)).await?);
-        Ok(Registries(found.into_iter().map(|registry| (registry.host.clone(), registry)).collect()))
+        Ok(into_registries(client.get(&list_request(Kind::Registry)).await?).into())
     }
 
     /// Returns the settings of all registries.

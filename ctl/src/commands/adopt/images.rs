@@ -16,7 +16,7 @@ use crate::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 use wharf_adopt::{Image, Plan};
-use wharf_client::images::{Reason, Unresolved, list_images};
+use wharf_client::images::{CurrentImages, Reason, Unresolved, list_images};
 use wharf_compose::Project;
 use wharf_image::ImageName;
 use wharf_model::{DOCKER_HUB, ImageParts, explicit_registry};
@@ -222,8 +222,9 @@ pub(super) async fn pin_stack(
         provided.insert(key, digest.clone());
         digests.insert(service, digest);
     }
+    let current = CurrentImages::fetch(client, &spec.name).await?;
     // The stack is new, so no image moves from one registry to another.
-    resolve_image_names(client, registries, spec, project, /* builds_now */ false).await?;
+    resolve_image_names(client, registries, &current, spec, project, /* builds_now */ false).await?;
     for image in list_images(spec) {
         let (Some(source), Some(digest)) = (sources.get(image.service), digests.get(image.service)) else {
             continue;
@@ -241,7 +242,7 @@ pub(super) async fn pin_stack(
             pinned
         };
     }
-    let unpinned = pin::pin_images(client, registries, spec, ResolveImage::Always).await?;
+    let unpinned = pin::pin_images(client, registries, &current, spec, ResolveImage::Always).await;
     pin::reject_missing(&unpinned.missing, project)
 }
 

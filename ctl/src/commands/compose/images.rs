@@ -46,8 +46,9 @@ pub(super) async fn pull(invocation: Invocation<'_>, args: &Pull) -> Result<()> 
     let (client, names) = (invocation.client, &args.services.names);
     let Stack { mut spec, project, intent, .. } =
         load_stack(&invocation.args.files, names, Warnings::Hidden)?;
-    let registries = Registries::fetch(client).await?;
-    resolve_image_names(client, &registries, &mut spec, &project, /* builds_now */ false).await?;
+    let (current, registries) = CurrentImages::fetch_with_registries(client, &spec.name).await?;
+    let registries = Registries::from(registries);
+    resolve_image_names(client, &registries, &current, &mut spec, &project, /* builds_now */ false).await?;
     let mut outside = BTreeMap::new();
     for image in list_images(&mut spec) {
         if intent.outside_services.iter().any(|name| name == image.service) {
@@ -56,10 +57,9 @@ pub(super) async fn pull(invocation: Invocation<'_>, args: &Pull) -> Result<()> 
     }
     let selected = select(&project, names, args.include_deps);
     let wanted = BTreeSet::from_iter(selected.iter().filter_map(|name| outside.get(name)));
-    let resolver = LocalResolver { client, registries: &registries };
+    let resolver = LocalResolver::new(client, &registries);
     let answers =
         join_all(wanted.iter().map(|image| timeout(RESOLVE_TIMEOUT, resolver.resolve_tag(image)))).await;
-    let current = CurrentImages::fetch(client, &spec.name).await?;
     let (mut pulled, mut failures) = (BTreeMap::new(), Vec::new());
     for (image, answer) in wanted.into_iter().zip(answers) {
         let digest = match answer {
@@ -101,8 +101,9 @@ pub(super) async fn build(invocation: Invocation<'_>, args: &Build) -> Result<()
     let (client, names) = (invocation.client, &args.services.names);
     let stack = load_stack(&invocation.args.files, names, Warnings::Shown)?;
     let Stack { mut spec, mut project, .. } = crate::decryption::decrypt_stack(client, stack).await?;
-    let registries = Registries::fetch(client).await?;
-    resolve_image_names(client, &registries, &mut spec, &project, /* builds_now */ true).await?;
+    let (current, registries) = CurrentImages::fetch_with_registries(client, &spec.name).await?;
+    let registries = Registries::from(registries);
+    resolve_image_names(client, &registries, &current, &mut spec, &project, /* builds_now */ true).await?;
     let mut selected = select(&project, names, args.with_dependencies);
     selected.extend(list_base_services(&project, &selected));
     let variables = resolve_env(args.build_arg.clone());

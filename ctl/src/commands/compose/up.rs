@@ -70,7 +70,7 @@ pub(super) async fn up(invocation: Invocation<'_>, args: &Up) -> Result<()> {
     let inactive = change.stack.spec.project.iter().flat_map(|project| &project.inactive_services);
     let inactive = Vec::from_iter(inactive.map(|name| format!("{stack}/{name}")));
     planned.plan.notes.retain(|note| note.kind != "compose" || !inactive.contains(&note.service));
-    change.print_plan(&planned.plan, has_ended).await?;
+    change.print_plan(&planned.plan, has_ended)?;
     if options.plan {
         return Ok(());
     }

@@ -147,15 +147,19 @@ async fn change_image(
     let short_names = ShortNames::find(changed);
     set_image(changed, &full_name);
     // A move means that such a name now leads to another registry, which may have a stranger's image.
-    let current = CurrentImages::fetch(client, &changed.name).await?;
+    let mut current = CurrentImages::fetch(client, &changed.name).await?;
     let moves = short_names.list_moves(changed, &current, registries.list());
     if args.plan {
         image_names::warn_about_moves(&moves);
     } else {
         image_names::confirm_moves(&moves, args.yes).await?;
     }
+    // Somebody else may have changed the service during the question.
+    if !moves.is_empty() {
+        current = CurrentImages::fetch(client, &changed.name).await?;
+    }
     // Adds the digest of the tag, so that all tasks run the same image.
-    let unpinned = pin::pin_images(client, &registries, changed, args.resolve_image).await?;
+    let unpinned = pin::pin_images(client, &registries, &current, changed, args.resolve_image).await;
     if let Some(missing) = unpinned.missing.first() {
         return Err(Failure::not_found(format!("{}; nothing was changed", missing.cause)));
     }

@@ -41,7 +41,7 @@ pub(crate) async fn apply<'a>(
     }
     change.prepare_images(&ImageChoice::default()).await?;
     let planned = change.plan().await?;
-    change.print_plan(&planned.plan, has_failed_for_good).await?;
+    change.print_plan(&planned.plan, has_failed_for_good)?;
     if args.plan {
         return Ok(());
     }

@@ -6,8 +6,8 @@ use crate::{
     client::Client,
     failure::Result,
     output, project,
-    registries::Registries,
     steps::{
+        follow::list_stack_services,
         restarts::has_failed_for_good,
         stacks::{
             directories, image_names, pin,
@@ -35,12 +35,12 @@ pub(crate) async fn plan<'a>(open_client: impl Fn() -> Result<&'a Client>, args:
     let stack = project::load_stack(&args.files, &[], project::Warnings::Shown)?;
     let client = open_client()?;
     let Stack { mut spec, project, mut intent, .. } = crate::decryption::decrypt_stack(client, stack).await?;
-    client.check_stack_level(&spec).await?;
-    let registries = Registries::fetch(client).await?;
+    let (registries, current) = pin::read_cluster(client, &spec).await?;
     // A move means that an image name without a registry now leads to another registry than before.
     let moves = image_names::resolve_image_names(
         client,
         &registries,
+        &current,
         &mut spec,
         &project,
         /* builds_now */ false,
@@ -49,7 +49,7 @@ pub(crate) async fn plan<'a>(open_client: impl Fn() -> Result<&'a Client>, args:
     image_names::warn_about_moves(&moves);
     // Like `wharf apply`, sends the digests to which the tags of the images refer now.
     let pin::UnpinnedImages { mut missing, mut notes } =
-        pin::pin_stack(client, &registries, &mut spec, args.resolve_image).await?;
+        pin::pin_stack(client, &registries, &current, &mut spec, args.resolve_image).await?;
     let unbuilt = pin::take_buildable(&mut missing, &project);
     notes.extend(unbuilt.iter().map(|service| pin::announce_build(&spec.name, service)));
     if let Err(failure) = pin::reject_missing(&missing, &project) {
@@ -57,10 +57,13 @@ pub(crate) async fn plan<'a>(open_client: impl Fn() -> Result<&'a Client>, args:
     }
     pulled_images::add_to_intent(client, &mut spec, &mut intent)?;
     let intent = add_choices(intent, args.resolve_image, /* has_built */ false);
-    let PlannedStack { mut plan, spec: final_spec } =
-        directories::plan_in_place(client, &spec, &intent, args.show_values).await?;
+    let (planned, present) = tokio::join!(
+        directories::plan_in_place(client, &spec, &intent, args.show_values),
+        list_stack_services(client, &spec.name)
+    );
+    let PlannedStack { mut plan, spec: final_spec } = planned?;
     plan.notes.extend(notes);
-    add_restarts(client, &spec, &mut plan, has_failed_for_good).await?;
+    add_restarts(&present?, &spec, &mut plan, has_failed_for_good);
     if !lost.is_empty() {
         let loss = node_loss::fetch(client, lost, Some(final_spec)).await?;
         if matches!(args.output, Format::Table | Format::Wide) {

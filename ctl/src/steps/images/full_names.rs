@@ -1,6 +1,9 @@
 //! Completes image names that have no registry, with the context's registry or the cluster's default one.
 
-use super::{names::parse_target, registry::has_image};
+use super::{
+    names::parse_target,
+    registry::{docker_credentials, has_image},
+};
 use crate::{client::Client, failure::Result, registries::Registries};
 use std::borrow::Cow;
 use wharf_image::ImageName;
@@ -31,8 +34,8 @@ impl FullNames for Registries {
             return Ok(qualified);
         };
         // The caller rejects an invalid name.
-        let Ok(name) = in_context.parse() else { return Ok(qualified) };
-        match has_image(client, self, &name).await {
+        let Ok(name) = in_context.parse::<ImageName>() else { return Ok(qualified) };
+        match has_image(client, self, &name, docker_credentials(name.registry()).as_ref()).await {
             Ok(true) => Ok(in_context),
             Ok(false) => Ok(qualified),
             Err(cause) => Err(self.describe_failed_check(image, name.registry(), &cause)),

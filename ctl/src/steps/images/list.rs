@@ -7,13 +7,11 @@ use crate::{
     output::{self, Table, format_bytes, print_line},
     steps::images::registry::{self, RegistryConnection},
 };
-use futures::StreamExt;
+use futures::{StreamExt, stream};
 use serde::Serialize;
 use std::io::{Write, stdout};
+use wharf_client::images::PARALLEL_REQUESTS;
 use wharf_image::{ImageName, ImagesOptions, formats::manifest::Document, is_shared_repository};
-
-/// Number of manifests that are requested in parallel.
-const MAX_PARALLEL_REQUESTS: usize = 8;
 
 /// Image in a registry or in the local store.
 #[derive(Debug, Default, Serialize)]
@@ -78,11 +76,17 @@ async fn list_registry(
             "images that were built or pulled with docker are not listed; to list them, use: docker images"
         );
     }
-    for repository in repositories {
+    // A repository whose name is not a valid image name is skipped, because its tags cannot be requested.
+    let repositories = repositories.into_iter().filter_map(|repository| {
         let name = format!("{registry}/{repository}");
-        // Skip a repository whose name is not a valid image name, because its tags cannot be requested.
-        let Ok(image) = name.parse::<ImageName>() else { continue };
-        for tag in connection.client.list_tags(&image, credentials).await? {
+        Some((name.parse::<ImageName>().ok()?, name))
+    });
+    let lister = &connection.client;
+    let mut lists = stream::iter(repositories)
+        .map(|(image, name)| async move { (name, lister.list_tags(&image, credentials).await) })
+        .buffered(PARALLEL_REQUESTS);
+    while let Some((name, tags)) = lists.next().await {
+        for tag in tags? {
             found.push(ListedImage { name: name.clone(), tag, ..ListedImage::default() });
         }
     }
@@ -90,9 +94,8 @@ async fn list_registry(
     if matches!(format, Format::Table | Format::Name) {
         return Ok(found);
     }
-    let detailed = futures::stream::iter(found)
-        .map(|image| add_details(&connection, image))
-        .buffered(MAX_PARALLEL_REQUESTS);
+    let detailed =
+        stream::iter(found).map(|image| add_details(&connection, image)).buffered(PARALLEL_REQUESTS);
     Ok(detailed.collect().await)
 }
 

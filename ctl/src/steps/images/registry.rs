@@ -92,16 +92,21 @@ pub struct RegistryConnection {
     pub credentials: Option<Credentials>,
 }
 
-/// Returns a client for a registry, according to the arguments.
-///
-/// # Errors
-/// As [`credentials`].
-pub fn connect(client: Option<&Client>, registry: &str, args: &RegistryArgs) -> Result<RegistryConnection> {
-    let options = registry_options(client, args.plain_http.then_some(registry));
-    Ok(RegistryConnection { client: RegistryClient::new(options), credentials: credentials(args, registry)? })
+/// Returns the client for registries that all requests of a command share.
+pub(crate) fn share_client(client: &Client) -> RegistryClient {
+    let create = || RegistryClient::new(registry_options(Some(client), /* plain_http */ None));
+    client.share_registry_client(create)
 }
 
-/// Like [`connect`], for a command that has not fetched the cluster's settings.
+/// Begins to connect to the context's registry in the background. That takes three round trips, in which the
+/// command can connect to the cluster, and ask it.
+pub(crate) fn connect_early(client: &Client) {
+    let Some(host) = client.registry.clone() else { return };
+    let shared = share_client(client);
+    tokio::spawn(async move { shared.find_route(&host).await });
+}
+
+/// Returns a client for a registry, according to the arguments and the cluster's settings.
 ///
 /// # Errors
 /// As [`credentials`].
@@ -110,9 +115,18 @@ pub(crate) async fn connect_with_settings(
     registry: &str,
     args: &RegistryArgs,
 ) -> Result<RegistryConnection> {
-    let connection = connect(client, registry, args)?;
-    connection.client.update_settings(fetch_settings(client).await);
-    Ok(connection)
+    let credentials = credentials(args, registry)?;
+    let registry_client = match client {
+        Some(client) if !args.plain_http => {
+            if client.registry.as_deref() == Some(registry) {
+                connect_early(client);
+            }
+            share_client(client)
+        }
+        _ => RegistryClient::new(registry_options(client, args.plain_http.then_some(registry))),
+    };
+    registry_client.update_settings(fetch_settings(client).await);
+    Ok(RegistryConnection { client: registry_client, credentials })
 }
 
 /// Returns the mirrors and the registries without TLS that `wharf registry set` has stored. A registry can be
@@ -139,14 +153,13 @@ pub(crate) async fn has_image(
     client: &Client,
     registries: &Registries,
     name: &ImageName,
+    credentials: Option<&Credentials>,
 ) -> std::result::Result<bool, Unresolved> {
-    let args = RegistryArgs::default();
-    let connection = connect(Some(client), name.registry(), &args)
-        .map_err(|failure| Unresolved::new(Reason::Unanswered, failure.message))?;
-    connection.client.update_settings(registries.settings());
-    let mut resolving = pin!(connection.client.resolve_digest(name, connection.credentials.as_ref()));
+    let shared = share_client(client);
+    shared.update_settings(registries.settings());
+    let mut resolving = pin!(shared.resolve_digest(name, credentials));
     let answer = match timeout(IMAGE_CHECK_TIMEOUT, &mut resolving).await {
-        Err(_) if connection.client.has_slow_name_server() => timeout(SLOW_LOOKUP_TIME, resolving).await,
+        Err(_) if shared.has_slow_name_server() => timeout(SLOW_LOOKUP_TIME, resolving).await,
         answer => answer,
     };
     let local_error = match answer {

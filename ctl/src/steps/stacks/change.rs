@@ -8,7 +8,7 @@ use crate::{
     registries::Registries,
     steps::{
         follow::{self, Scope, StateBeforeChange},
-        routes::print_stack_routes,
+        routes::{fetch_routes, print_routes},
         stacks::{
             builds, directories, image_names, permits, pin, plan, published, pulled_images, standby_restarts,
         },
@@ -45,6 +45,11 @@ pub(crate) struct Change<'a> {
     pub(crate) orphans: Vec<String>,
     /// Notes about images, for the plan.
     notes: Vec<PlannedNote>,
+    registries: Registries,
+    /// Images that the services have in the cluster.
+    current: CurrentImages,
+    /// Services that the stack had at the time of the last plan.
+    present: Vec<Service>,
 }
 
 /// Change that the cluster has accepted.
@@ -58,9 +63,18 @@ impl<'a> Change<'a> {
     /// Decrypts the secrets of a stack, and checks that the cluster supports its settings.
     pub(crate) async fn begin(client: &'a Client, args: &'a Apply, stack: Stack) -> Result<Self> {
         let stack = crate::decryption::decrypt_stack(client, stack).await?;
-        // Controllers that are too old would silently ignore settings that they do not know.
-        client.check_stack_level(&stack.spec).await?;
-        Ok(Change { client, args, stack, left_out: BTreeSet::new(), orphans: Vec::new(), notes: Vec::new() })
+        let (registries, current) = pin::read_cluster(client, &stack.spec).await?;
+        Ok(Change {
+            client,
+            args,
+            stack,
+            left_out: BTreeSet::new(),
+            orphans: Vec::new(),
+            notes: Vec::new(),
+            registries,
+            current,
+            present: Vec::new(),
+        })
     }
 
     /// Leaves all services of the files as they are, except for these.
@@ -100,9 +114,8 @@ impl<'a> Change<'a> {
 
     /// Gives each image its registry and its digest, after the builds that it needs.
     pub(crate) async fn prepare_images(&mut self, choice: &ImageChoice) -> Result<()> {
-        let registries = Registries::fetch(self.client).await?;
         let as_written = self.stack.spec.services.clone();
-        let mut missing = self.build_and_pin(&registries, choice).await?;
+        let mut missing = self.build_and_pin(choice).await?;
         let project = &mut self.stack.project;
         let unbuilt =
             if choice.builds_nothing { Vec::new() } else { pin::take_buildable(&mut missing, project) };
@@ -115,23 +128,20 @@ impl<'a> Change<'a> {
                 service.always_builds |= unbuilt.contains(&service.name);
             }
             self.stack.spec.services = as_written;
-            let missing = self.build_and_pin(&registries, choice).await?;
+            let missing = self.build_and_pin(choice).await?;
             pin::reject_missing(&missing, &self.stack.project)?;
         }
         pulled_images::add_to_intent(self.client, &mut self.stack.spec, &mut self.stack.intent)
     }
 
     /// Runs the builds that the options and the files ask for, and pins the images. Returns the missing ones.
-    async fn build_and_pin(
-        &mut self,
-        registries: &Registries,
-        choice: &ImageChoice,
-    ) -> Result<Vec<pin::MissingImage>> {
-        let (client, args) = (self.client, self.args);
+    async fn build_and_pin(&mut self, choice: &ImageChoice) -> Result<Vec<pin::MissingImage>> {
+        let (client, args, registries) = (self.client, self.args, &self.registries);
         let Stack { spec, project, intent, .. } = &mut self.stack;
         // A move means that an image name without a registry now leads to another registry than before.
         let mut moves =
-            image_names::resolve_image_names(client, registries, spec, project, args.build).await?;
+            image_names::resolve_image_names(client, registries, &self.current, spec, project, args.build)
+                .await?;
         // A build pushes its image, so a mere plan only builds on request.
         let skips_builds = choice.builds_nothing || (args.plan && !args.build);
         let to_build = if skips_builds { None } else { builds::select_builds(project, args.build) };
@@ -150,9 +160,13 @@ impl<'a> Change<'a> {
             permits::check_before_builds(client, registries, spec, to_build).await?;
             builds::build_images(client, registries, spec, to_build, choice.progress).await?;
         }
+        // Somebody else may have changed the stack during a build or a question.
+        if to_build.is_some() || !moves.is_empty() {
+            self.current = CurrentImages::fetch(client, &spec.name).await?;
+        }
+        let current = &self.current;
         if choice.keeps_images {
             let pulled = pulled_images::read(client, &spec.name)?;
-            let current = CurrentImages::fetch(client, &spec.name).await?;
             for Image { service, container } in list_unpinned(spec) {
                 if intent.outside_services.iter().any(|other| other == service)
                     && !pulled.contains_key(service)
@@ -163,7 +177,7 @@ impl<'a> Change<'a> {
                 }
             }
         }
-        let unpinned = pin::pin_stack(client, registries, spec, args.resolve_image).await?;
+        let unpinned = pin::pin_stack(client, registries, current, spec, args.resolve_image).await?;
         self.notes = unpinned.notes;
         Ok(unpinned.missing)
     }
@@ -173,8 +187,12 @@ impl<'a> Change<'a> {
         let args = self.args;
         self.stack.spec.skips_point = args.no_restore_point;
         let intent = plan::add_choices(self.stack.intent.clone(), args.resolve_image, args.build);
-        let mut planned =
-            directories::plan_in_place(self.client, &self.stack.spec, &intent, args.show_values).await?;
+        let (planned, present) = tokio::join!(
+            directories::plan_in_place(self.client, &self.stack.spec, &intent, args.show_values),
+            follow::list_stack_services(self.client, &self.stack.spec.name)
+        );
+        let mut planned = planned?;
+        self.present = present?;
         let changes = &planned.plan.changes;
         if changes.iter().any(|change| change.action == "remove" && self.left_out.contains(&change.service)) {
             return Err(Failure::failed(
@@ -218,14 +236,17 @@ impl<'a> Change<'a> {
         directories::upload_data(client, &mut spec, &plan.uploads, yes).await?;
         let names = Vec::from_iter(spec.services.keys().map(|name| format!("{stack}/{name}")));
         let scope = if self.left_out.is_empty() { Scope::for_stack(&spec) } else { Scope::Services(names) };
-        let restarted = plan::list_restarts(client, &self.stack.spec, &plan, needs_restart).await?;
+        // Record the state before the change, so that the wait ignores earlier failures.
+        let mut before = follow::record_state(client, &[stack]).await?;
+        let restarted = plan::list_restarts(&before.services, &self.stack.spec, &plan, needs_restart);
         let (early, late): (Vec<_>, Vec<_>) =
             restarted.into_iter().partition(|name| self.must_restart_first(name, &plan));
-        self.restart(&early).await?;
+        if !early.is_empty() {
+            self.restart(&early).await?;
+            before = follow::record_state(client, &[stack]).await?;
+        }
         // That release is the only change that the stack may have had since the plan.
         let version = plan.version + u64::from(!early.is_empty());
-        // Record the state before the change, so that the wait ignores earlier failures.
-        let before = follow::record_state(client, &[stack]).await?;
         let restarting = standby_restarts::list_affected_tasks(client, stack, &plan).await?;
         client.apply_stack_with(spec, version, self.args.accept_loss).await?;
         pulled_images::forget(client, &self.stack.spec)?;
@@ -253,14 +274,14 @@ impl<'a> Change<'a> {
     }
 
     /// Prints a plan, with the restarts that [`Change::submit`] adds to it.
-    pub(crate) async fn print_plan(
+    pub(crate) fn print_plan(
         &self,
         plan: &PlanStackResponse,
         needs_restart: impl Fn(&Service) -> bool,
     ) -> Result<()> {
         let mut shown = plan.clone();
         shown.has_unshown_loss &= !self.args.accept_loss;
-        plan::add_restarts(self.client, &self.stack.spec, &mut shown, needs_restart).await?;
+        plan::add_restarts(&self.present, &self.stack.spec, &mut shown, needs_restart);
         plan::print_plan(&self.stack.spec.name, &shown)?;
         if !self.args.build {
             plan::mention_unbuilt_code(&shown, &self.stack.project);
@@ -282,7 +303,10 @@ impl<'a> Change<'a> {
 
     /// Prints the ports and routes at which the stack can be reached.
     pub(crate) async fn print_addresses(&self) -> Result<()> {
-        published::print_published_ports(self.client, &self.stack.spec.name).await?;
-        print_stack_routes(self.client, &self.stack.spec.name).await
+        let (client, stack) = (self.client, self.stack.spec.name.as_str());
+        let (printed, routes) =
+            tokio::join!(published::print_published_ports(client, stack), fetch_routes(client, stack));
+        printed?;
+        print_routes(client, stack, routes).await
     }
 }

@@ -40,6 +40,7 @@ use wharf_units::text::clean_message_line;
 pub(crate) async fn resolve_image_names(
     client: &Client,
     registries: &Registries,
+    current: &CurrentImages,
     spec: &mut StackSpec,
     project: &Project,
     builds_now: bool,
@@ -60,13 +61,12 @@ pub(crate) async fn resolve_image_names(
         }
     }
     let default_registry = registries.default_registry();
-    let current = CurrentImages::fetch(client, &spec.name).await?;
     if let Some(host) = &client.registry {
         let preferred = PreferredRegistry { host, default_registry, built };
         // Add the context's registry where it applies. Each problem is an image for which that registry gave
         // no answer. That is only harmless if the service already uses the image from the default registry.
         let problems =
-            preferred.apply(list_images(spec), &current, &LocalResolver { client, registries }).await;
+            preferred.apply(list_images(spec), current, &LocalResolver::new(client, registries)).await;
         let mut warned = BTreeSet::new();
         for problem in &problems {
             let in_context = &problem.image;
@@ -80,7 +80,7 @@ pub(crate) async fn resolve_image_names(
         }
     }
     qualify_images(list_images(spec), default_registry);
-    Ok(short_names.list_moves(spec, &current, registries.list()))
+    Ok(short_names.list_moves(spec, current, registries.list()))
 }
 
 /// Prints a warning for each image that moves to another registry.

@@ -3,19 +3,24 @@
 //! that get no digest.
 
 use crate::{
-    cli::{RegistryArgs, ResolveImage},
+    cli::ResolveImage,
     client::Client,
     failure::{Failure, Result, format_error},
     registries::Registries,
     steps::images::{node_requests, registry},
 };
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{Mutex, PoisonError},
+    time::Duration,
+};
 use wharf_client::images::{
     self, CurrentImages, Image, ImageProblem, Reason, Resolved, Resolver, Unresolved,
 };
 use wharf_client::step_images::{Refresh, pin_step_images};
 use wharf_compose::Project;
-use wharf_image::{ImageName, PullError, registry::RegistryError};
+use wharf_image::{Credentials, ImageName, PullError, registry::RegistryError};
+use wharf_model::explicit_registry;
 use wharf_proto::{
     remarks::NoteKind,
     v1::{PlannedNote, StackSpec},
@@ -81,22 +86,46 @@ pub fn reject_missing(missing: &[MissingImage], project: &Project) -> Result<()>
     Err(Failure::failed(format!("{}\nnothing was changed", lines.join("\n"))))
 }
 
+/// Checks that the cluster supports the settings of a stack, and returns its registries and the stack's
+/// current images. All requests are sent at once.
+///
+/// # Errors
+/// If the controllers are too old, or a request fails.
+pub(crate) async fn read_cluster(client: &Client, spec: &StackSpec) -> Result<(Registries, CurrentImages)> {
+    let mut containers =
+        spec.services.values().filter_map(|service| service.template.as_ref()?.container.as_ref());
+    let needs_context_registry = containers.any(|container| {
+        let host = explicit_registry(&container.image);
+        !container.image.contains('@') && (host.is_none() || host == client.registry.as_deref())
+    });
+    if needs_context_registry {
+        registry::connect_early(client);
+    }
+    // If no controller can be reached, each of the requests would try all of them in turn.
+    client.connect().await?;
+    let (checked, found) = tokio::join!(
+        client.check_stack_level(spec),
+        CurrentImages::fetch_with_registries(client, &spec.name)
+    );
+    // Controllers that are too old would silently ignore settings that they do not know.
+    checked?;
+    let (current, registries) = found?;
+    Ok((registries.into(), current))
+}
+
 /// Pins the images of a stack's services, and returns the images that have no digest. If an image cannot be
 /// resolved, its services keep their current digest, or stay unpinned. `resolve_image` selects the images to
 /// resolve: all, those whose name has changed, or none.
-///
-/// # Errors
-/// If the current images cannot be requested from the cluster.
 pub(crate) async fn pin_images(
     client: &Client,
     registries: &Registries,
+    current: &CurrentImages,
     spec: &mut StackSpec,
     resolve_image: ResolveImage,
-) -> Result<UnpinnedImages> {
+) -> UnpinnedImages {
     if resolve_image == ResolveImage::Never {
-        return Ok(UnpinnedImages::default());
+        return UnpinnedImages::default();
     }
-    let current = CurrentImages::fetch(client, &spec.name).await?;
     let mut images = images::list_unpinned(spec);
     // Keep only the images whose tags have to be resolved.
     images.retain_mut(|Image { service, container }| {
@@ -111,31 +140,32 @@ pub(crate) async fn pin_images(
         container.image.parse::<ImageName>().is_ok()
     });
     let mut problems_by_image: BTreeMap<String, Vec<ImageProblem>> = BTreeMap::new();
-    for problem in images::pin_images(images, &current, &LocalResolver { client, registries }).await {
+    for problem in images::pin_images(images, current, &LocalResolver::new(client, registries)).await {
         problems_by_image.entry(problem.image.clone()).or_default().push(problem);
     }
-    Ok(report_problems(&spec.name, problems_by_image))
+    report_problems(&spec.name, problems_by_image)
 }
 
 /// Pins the images of a stack's services and of their steps. `resolve_image` is the option that the user has
 /// given, if any.
 ///
 /// # Errors
-/// As [`pin_images`].
+/// If the current images of steps cannot be requested from the cluster.
 pub(crate) async fn pin_stack(
     client: &Client,
     registries: &Registries,
+    current: &CurrentImages,
     spec: &mut StackSpec,
     resolve_image: Option<ResolveImage>,
 ) -> Result<UnpinnedImages> {
-    let mut unpinned = pin_images(client, registries, spec, resolve_image.unwrap_or_default()).await?;
+    let mut unpinned = pin_images(client, registries, current, spec, resolve_image.unwrap_or_default()).await;
     let refresh = match resolve_image {
         None => Refresh::Pinned,
         Some(ResolveImage::Always) => Refresh::All,
         Some(ResolveImage::Changed) => Refresh::Nothing,
         Some(ResolveImage::Never) => return Ok(unpinned),
     };
-    let resolver = LocalResolver { client, registries };
+    let resolver = LocalResolver::new(client, registries);
     let warnings = pin_step_images(client, spec, registries.default_registry(), refresh, &resolver);
     unpinned.notes.extend(Box::pin(warnings).await?);
     Ok(unpinned)
@@ -180,8 +210,21 @@ fn report_problems(stack: &str, problems_by_image: BTreeMap<String, Vec<ImagePro
 
 /// Asks registries from this machine, and through a node if that does not suffice.
 pub(crate) struct LocalResolver<'a> {
-    pub(crate) client: &'a Client,
-    pub(crate) registries: &'a Registries,
+    client: &'a Client,
+    registries: &'a Registries,
+    /// Results of `docker login` by registry. Reading one can start a credential helper.
+    logins: Mutex<BTreeMap<String, Option<Credentials>>>,
+}
+
+impl<'a> LocalResolver<'a> {
+    pub(crate) fn new(client: &'a Client, registries: &'a Registries) -> Self {
+        LocalResolver { client, registries, logins: Mutex::default() }
+    }
+
+    fn find_credentials(&self, host: &str) -> Option<Credentials> {
+        let mut logins = self.logins.lock().unwrap_or_else(PoisonError::into_inner);
+        logins.entry(host.to_owned()).or_insert_with(|| registry::docker_credentials(host)).clone()
+    }
 }
 
 #[tonic::async_trait]
@@ -189,14 +232,14 @@ impl Resolver for LocalResolver<'_> {
     async fn resolve_tag(&self, image: &str) -> std::result::Result<Resolved, Unresolved> {
         let unanswered = |message| Unresolved::new(Reason::Unanswered, message);
         let name = image.parse::<ImageName>().map_err(|error| unanswered(error.to_string()))?;
-        let connection = registry::connect(Some(self.client), name.registry(), &RegistryArgs::default())
-            .map_err(|failure| unanswered(failure.message))?;
+        let credentials = self.find_credentials(name.registry());
         // The registry needs a login that only the cluster has. Only nodes get these credentials, so ask a
         // node.
-        if connection.credentials.is_none() && self.registries.has_login(name.registry()) {
+        if credentials.is_none() && self.registries.has_login(name.registry()) {
             return node_requests::resolve_tag(self.client, &name).await;
         }
-        connection.client.update_settings(self.registries.settings());
+        let shared = registry::share_client(self.client);
+        shared.update_settings(self.registries.settings());
         let describe = |error: RegistryError| format_error(&PullError::from(error));
         let ask_node_later = async {
             tokio::time::sleep(NODE_DELAY).await;
@@ -205,7 +248,7 @@ impl Resolver for LocalResolver<'_> {
         // Ask from this machine. If that is slow, ask a node too, and take its answer if it finds the digest
         // first.
         let resolved = tokio::select! {
-            resolved = connection.client.resolve_tag(&name, connection.credentials.as_ref()) => resolved,
+            resolved = shared.resolve_tag(&name, credentials.as_ref()) => resolved,
             Ok(tag) = ask_node_later => return Ok(tag),
         };
         match resolved {
@@ -237,8 +280,9 @@ impl Resolver for LocalResolver<'_> {
 
     async fn has_image(&self, image: &str) -> std::result::Result<bool, Unresolved> {
         // An invalid name is left to the cluster, which rejects it.
-        let Ok(name) = image.parse() else { return Ok(false) };
-        registry::has_image(self.client, self.registries, &name).await
+        let Ok(name) = image.parse::<ImageName>() else { return Ok(false) };
+        let credentials = self.find_credentials(name.registry());
+        registry::has_image(self.client, self.registries, &name, credentials.as_ref()).await
     }
 }
 

@@ -5,10 +5,9 @@ use crate::{
     client::Client,
     failure::{Failure, Result},
     output::{self, Style},
-    steps::follow::list_stack_services,
 };
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io::{IsTerminal, Write as _, stderr, stdout},
 };
 use wharf_compose::Project;
@@ -50,37 +49,34 @@ pub(crate) fn check_losses(plan: &PlanStackResponse, accepts_loss: bool) -> Resu
     Ok(())
 }
 
-/// Returns the services of `spec` that its plan leaves as they are, and that `needs_restart` selects.
-pub(crate) async fn list_restarts(
-    client: &Client,
+/// Returns the `present` services of `spec` that its plan leaves as they are, and that `needs_restart`
+/// selects.
+pub(crate) fn list_restarts(
+    present: &[Service],
     spec: &StackSpec,
     plan: &PlanStackResponse,
     needs_restart: impl Fn(&Service) -> bool,
-) -> Result<Vec<String>> {
-    let mut unchanged = Vec::from_iter(spec.services.keys().map(|name| format!("{}/{name}", spec.name)));
-    unchanged.retain(|name| {
-        plan.changes.iter().any(|change| change.service == *name && change.action == "unchanged")
+) -> Vec<String> {
+    let wanted = BTreeSet::from_iter(spec.services.keys().map(|name| format!("{}/{name}", spec.name)));
+    let unchanged = plan.changes.iter().filter(|change| change.action == "unchanged");
+    let unchanged = BTreeSet::from_iter(unchanged.map(|change| &change.service));
+    let restarted = present.iter().filter(|service| {
+        wanted.contains(&service.name) && unchanged.contains(&service.name) && needs_restart(service)
     });
-    if unchanged.is_empty() {
-        return Ok(Vec::new());
-    }
-    let mut services = list_stack_services(client, &spec.name).await?;
-    services.retain(|service| unchanged.contains(&service.name) && needs_restart(service));
-    Ok(services.into_iter().map(|service| service.name).collect())
+    restarted.map(|service| service.name.clone()).collect()
 }
 
 /// Shows the services of [`list_restarts`] as changes of their plan.
-pub(crate) async fn add_restarts(
-    client: &Client,
+pub(crate) fn add_restarts(
+    present: &[Service],
     spec: &StackSpec,
     plan: &mut PlanStackResponse,
     needs_restart: impl Fn(&Service) -> bool,
-) -> Result<()> {
-    let restarted = list_restarts(client, spec, plan, needs_restart).await?;
+) {
+    let restarted = list_restarts(present, spec, plan, needs_restart);
     for change in plan.changes.iter_mut().filter(|change| restarted.contains(&change.service)) {
         "restart".clone_into(&mut change.action);
     }
-    Ok(())
 }
 
 /// Shows the plan of scaling or a restart for each stack. Only a dry run has the placements, and uses

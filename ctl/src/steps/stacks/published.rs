@@ -26,13 +26,14 @@ pub(crate) async fn print_published_ports(client: &Client, stack: &str) -> Resul
     if !services.iter().any(|service| published_ports(service).next().is_some()) {
         return Ok(());
     }
-    let mut nodes = into_nodes(client.get(&list_request(Kind::Node)).await?);
+    let all_nodes = list_request(Kind::Node);
+    let own_tasks = GetRequest { stack: stack.to_owned(), ..list_request(Kind::Task) };
+    let (nodes, tasks) = tokio::try_join!(client.get(&all_nodes), client.get(&own_tasks))?;
+    let (mut nodes, tasks) = (into_nodes(nodes), into_tasks(tasks));
     reject_taken_ports(&services, &nodes)?;
     // The host through which this client reaches its controller is also a good address for the node on that
     // machine.
     label_connected_node(client, &mut nodes).await;
-    let request = GetRequest { stack: stack.to_owned(), ..list_request(Kind::Task) };
-    let tasks = into_tasks(client.get(&request).await?);
     let lines = format_ports(&services, &tasks, &nodes);
     if lines.is_empty() {
         return Ok(());

@@ -45,6 +45,8 @@ pub(crate) struct Script {
     pub(crate) writes: Mutex<Vec<(&'static str, Vec<u8>)>>,
     /// Received requests to apply a stack.
     pub(crate) applied: Mutex<Vec<ApplyStackRequest>>,
+    /// Kinds of the received requests for lists, without stale ones, which run in the background.
+    pub(crate) listed_kinds: Mutex<Vec<Kind>>,
     /// Received requests for logs.
     pub(crate) log_requests: Mutex<Vec<LogsRequest>>,
     /// Change of the objects after the next successful write.
@@ -77,6 +79,7 @@ impl Script {
             write_errors: Mutex::default(),
             writes: Mutex::default(),
             applied: Mutex::default(),
+            listed_kinds: Mutex::default(),
             log_requests: Mutex::default(),
             on_write: Mutex::default(),
             after_task_list: Mutex::default(),
@@ -518,6 +521,9 @@ impl ControlApi for FakeControl {
 
     async fn get(&self, request: Request<GetRequest>) -> Reply<GetResponse> {
         let request = request.into_inner();
+        if !request.stale {
+            self.0.listed_kinds.lock().unwrap().push(request.kind());
+        }
         let is_being_removed = |object: &Object| {
             let Some(object::Object::Service(found)) = &object.object else { return false };
             found.removing && found.name == request.service

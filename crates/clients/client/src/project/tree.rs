@@ -11,6 +11,8 @@ use wharf_proto::{project::is_git_directory, v1::ProjectOwner};
 
 /// Largest number of links in one path, as in Linux.
 const MAX_LINKS: usize = 40;
+/// Largest number of bytes that are reserved for a file before it is read.
+const MAX_FIRST_READ: u64 = 128 << 10;
 /// Git's own directory, or the file that points to it. It has the history, and often credentials.
 pub(super) const GIT_DIRECTORY: &str = ".git";
 
@@ -94,7 +96,8 @@ impl FileTree for Directory {
 }
 
 pub(super) fn read_up_to(source: impl Read, limit: u64) -> io::Result<Vec<u8>> {
-    let mut bytes = Vec::new();
+    // An empty buffer would grow in many small reads.
+    let mut bytes = Vec::with_capacity(limit.min(MAX_FIRST_READ) as usize);
     source.take(limit).read_to_end(&mut bytes)?;
     Ok(bytes)
 }

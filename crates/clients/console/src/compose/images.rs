@@ -6,10 +6,10 @@ use std::collections::BTreeSet;
 use wharf_client::Client;
 use wharf_client::images::{self, CurrentImages, ImageProblem, PreferredRegistry, ShortNames, list_unpinned};
 use wharf_client::step_images::{Refresh, pin_step_images};
-use wharf_proto::v1::{Kind, Registry, StackSpec};
+use wharf_proto::v1::StackSpec;
 
 use super::draft::Finding;
-use crate::api::{Result, list_request};
+use crate::api::Result;
 
 /// Adds registries and digests to the images, and returns findings for the images that cannot be pinned.
 ///
@@ -20,9 +20,7 @@ pub(crate) async fn pin_images(
     spec: &mut StackSpec,
     context_registry: Option<&str>,
 ) -> Result<Vec<Finding>> {
-    let request = list_request(Kind::Registry);
-    let (registries, current_images) =
-        tokio::try_join!(client.list::<Registry>(&request), CurrentImages::fetch(client, &spec.name))?;
+    let (current_images, registries) = CurrentImages::fetch_with_registries(client, &spec.name).await?;
     let default_registry = images::find_default_registry(&registries);
     // Record the services with short names now, because the next steps add registries to them.
     let short_names = ShortNames::find(spec);
