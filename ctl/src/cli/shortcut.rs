@@ -85,6 +85,9 @@ pub enum ServiceCommand {
     Rollback {
         /// Name of the service
         service: String,
+        /// Print the plan, and change nothing
+        #[arg(long)]
+        dry_run: bool,
         /// Exit immediately instead of waiting until the rollback finishes
         #[arg(short, long)]
         detach: bool,
@@ -119,6 +122,9 @@ pub enum StackCommand {
         /// Take no restore point before a service gets another image
         #[arg(long)]
         no_restore_point: bool,
+        /// Print the plan, and change nothing
+        #[arg(long)]
+        dry_run: bool,
         /// Do not prompt for confirmation
         #[arg(short, long)]
         yes: bool,
@@ -171,7 +177,7 @@ impl Shortcut {
                 }
                 ServiceCommand::Scale(args) => Command::Scale(args),
                 ServiceCommand::Update(args) => Command::Update(args),
-                ServiceCommand::Rollback { service, detach } => {
+                ServiceCommand::Rollback { service, dry_run, detach } => {
                     let (name, show_values) = (service, false);
                     Command::Rollout(RolloutCommand::Undo {
                         name,
@@ -179,6 +185,7 @@ impl Shortcut {
                         with_data: false,
                         accept_loss: false,
                         no_restore_point: false,
+                        dry_run,
                         yes: false,
                         detach,
                         show_values,
@@ -197,6 +204,7 @@ impl Shortcut {
                     show_values,
                     accept_loss,
                     no_restore_point,
+                    dry_run,
                     yes,
                     detach,
                     stack,
@@ -208,6 +216,7 @@ impl Shortcut {
                     };
                     Command::Apply(Apply {
                         files,
+                        plan: dry_run,
                         show_values,
                         yes,
                         accept_loss,

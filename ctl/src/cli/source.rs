@@ -106,6 +106,9 @@ Example:
         /// Show the values of environment variables and other settings that may be secret
         #[arg(long)]
         show_values: bool,
+        /// Print the plan, and change nothing
+        #[arg(long)]
+        dry_run: bool,
         /// Do not ask for confirmation
         #[arg(short, long)]
         yes: bool,

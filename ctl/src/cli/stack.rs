@@ -334,6 +334,9 @@ Examples:
         /// Take no restore point before a service gets another image
         #[arg(long, conflicts_with = "with_data")]
         no_restore_point: bool,
+        /// Print the plan, and change nothing
+        #[arg(long)]
+        dry_run: bool,
         /// Do not prompt for confirmation
         #[arg(short, long)]
         yes: bool,
@@ -351,6 +354,9 @@ Example:
     Restart {
         /// Service, as STACK/SERVICE
         service: String,
+        /// Print the plan, and change nothing
+        #[arg(long)]
+        dry_run: bool,
         /// Exit immediately instead of waiting until the tasks are replaced
         #[arg(short, long)]
         detach: bool,

@@ -122,8 +122,14 @@ pub(crate) async fn run(client: &Client, command: SourceCommand, wait_timeout: D
             call_source_api(client, async |mut api| api.deploy_source(request.clone()).await).await?;
             StartedDeployment { stack: name, min_number: ANY_NUMBER, detach }
         }
-        SourceCommand::Approve { name, commit, show_values, yes, detach } => {
-            approve(client, &name, commit.as_deref(), show_values, yes).await?;
+        SourceCommand::Approve { name, commit, show_values, dry_run, yes, detach } => {
+            let deployment = show_waiting_plan(client, &name, commit.as_deref(), show_values).await?;
+            if dry_run {
+                return Ok(());
+            }
+            confirm("Apply these changes?", yes).await?;
+            let request = ApproveSourceRequest { request_id: request_id(), name: name.clone(), deployment };
+            call_source_api(client, async |mut api| api.approve_source(request.clone()).await).await?;
             StartedDeployment { stack: name, min_number: ANY_NUMBER, detach }
         }
     };
@@ -229,15 +235,14 @@ async fn show(client: &Client, name: &str, show_values: bool) -> Result<()> {
     Ok(())
 }
 
-/// Shows the plan that waits for approval, and approves it after confirmation. If `commit` is given, the plan
-/// must be for a commit with this prefix.
-async fn approve(
+/// Shows the plan that waits for approval, and returns the number of its deployment. If `commit` is given,
+/// the plan must be for a commit with this prefix.
+async fn show_waiting_plan(
     client: &Client,
     name: &str,
     commit: Option<&str>,
     show_values: bool,
-    yes: bool,
-) -> Result<()> {
+) -> Result<u64> {
     let details = read_details(client, name, show_values).await?;
     let source = fetch_source(client, name).await?;
     // The two requests may have seen different deployments, so check that the plan belongs to the wanted one.
@@ -258,13 +263,7 @@ async fn approve(
     }
     print_line(&format!("Commit {}", describe_commit(waiting)))?;
     print_plan(name, plan)?;
-    confirm("Apply these changes?", yes).await?;
-    let request = ApproveSourceRequest {
-        request_id: request_id(),
-        name: name.to_owned(),
-        deployment: details.deployment,
-    };
-    call_source_api(client, async |mut api| api.approve_source(request.clone()).await).await.map(drop)
+    Ok(details.deployment)
 }
 
 async fn remove(client: &Client, name: String) -> Result<()> {

@@ -67,8 +67,8 @@ fn apply_plans_a_stack_and_waits_until_it_runs() {
 #[test]
 fn a_plan_changes_nothing() {
     let cluster = start_cluster_with_plan(0);
-    for args in [&["plan"][..], &["apply", "--plan"], &["apply", "--dry-run"]] {
-        let args = &[args, &["-f", "stack.yaml"]].concat();
+    for line in ["plan -f", "apply --plan -f", "apply --dry-run -f", "stack deploy shop --dry-run -c"] {
+        let args = &Vec::from_iter(line.split(' ').chain(["stack.yaml"]));
         assert!(cluster.run(args).expect_success().starts_with("Stack shop is new.\n"));
     }
     let json: serde_json::Value =

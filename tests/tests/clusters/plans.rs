@@ -86,6 +86,18 @@ fn the_same_edit_has_the_same_plan_by_each_way_in() {
     );
 
     cluster.run_line(&format!("update shop/web --image {old} --yes"));
+    let list_versions = || cluster.run_line("rollout history shop/web -o name");
+    let versions = list_versions();
+    for command in [
+        "rollout undo shop/web",
+        "rollout undo shop/",
+        "service rollback shop/web",
+        "rollout restart shop/web",
+    ] {
+        let shown = cluster.run_line(&format!("{command} --dry-run"));
+        assert!(shown.contains("Stack shop:"), "{command}: {shown}");
+        assert_eq!(list_versions(), versions, "{command}");
+    }
     let undone = join_words(&cluster.run_line("rollout undo shop/web --yes"));
     assert!(undone.contains(NOTE), "{undone}");
 

@@ -50,6 +50,8 @@ fn saved_files_and_paths_of_the_node_return() {
     // Retention must spare the backup of the point.
     cluster.run_line("volume backup tv_films");
 
+    cluster.run_line("rollout undo tv --with-data --yes --dry-run");
+    assert_eq!(hash_films(), converted);
     cluster.run_line("rollout undo tv --with-data --yes");
     assert_eq!(read_titles().trim(), "1 1 1 1 1 1 1 1");
     assert_eq!(hash_films(), old);

@@ -400,6 +400,7 @@ fn a_tag_waits_for_approval() {
     // Two builds of the same minute have the same date.
     assert!(shown.contains("image: another build of") || shown.contains(" -> build of 2"), "{shown}");
     assert_eq!(read_file(cluster, "/site/index.html"), "one");
+    assert!(cluster.run_line("source approve shop --dry-run --yes").contains("image: "));
     cluster.expect_refusal(&format!("source approve shop --yes --commit {first}"), "nothing was approved");
     cluster.run_line(&format!("source approve shop --yes --commit {release}"));
     assert_eq!(read_file(cluster, "/site/index.html"), "two");

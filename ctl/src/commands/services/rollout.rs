@@ -66,18 +66,20 @@ pub(crate) async fn run(client: &Client, command: RolloutCommand, wait_timeout: 
             with_data,
             accept_loss,
             no_restore_point,
+            dry_run,
             yes,
             detach,
             show_values,
         } => {
             let options = UndoOptions {
                 to,
+                is_dry_run: dry_run,
                 yes,
                 accepts_loss: accept_loss,
                 skips_point: no_restore_point,
                 disclosure: Disclosure::from_request(show_values),
             };
-            let (scope, before) = if with_data {
+            let started = if with_data {
                 releases::returns::return_with_data(client, &name, options).await?
             } else if let Some(stack) = names::find_stack(client, &name).await? {
                 undo::undo_stack(client, stack, options).await?
@@ -85,6 +87,7 @@ pub(crate) async fn run(client: &Client, command: RolloutCommand, wait_timeout: 
                 undo::undo_service(client, &name, names::resolve_service(client, &name).await?, options)
                     .await?
             };
+            let Some((scope, before)) = started else { return Ok(()) };
             if detach {
                 return Ok(());
             }
@@ -93,11 +96,14 @@ pub(crate) async fn run(client: &Client, command: RolloutCommand, wait_timeout: 
                 Err(failure) => Err(undo::add_way_back(client, &scope, &name, failure).await),
             }
         }
-        RolloutCommand::Restart { service, detach } => {
+        RolloutCommand::Restart { service, dry_run, detach } => {
             let service = names::resolve_service(client, &service).await?;
             let before = follow::record_state_of_services(client, std::slice::from_ref(&service)).await?;
             let operation = Operation { restarted: vec![service.clone()], ..Operation::default() };
-            show_operation(client, operation, /* is_dry_run */ false, /* accepts_loss */ false).await?;
+            show_operation(client, operation, dry_run, /* accepts_loss */ false).await?;
+            if dry_run {
+                return Ok(());
+            }
             client.restart_services(std::slice::from_ref(&service)).await?;
             if detach {
                 return Ok(());

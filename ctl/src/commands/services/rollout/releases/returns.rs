@@ -15,15 +15,15 @@ use wharf_proto::v1::{DataReturn, PlanUndoRequest, UndoRolloutRequest};
 use wharf_replicated::diff::Disclosure;
 
 /// Shows the plan for the return, asks, and makes that change. `name` is the argument of the command. Returns
-/// what to wait for.
+/// what to wait for, or nothing after a dry run.
 ///
 /// # Errors
 /// If no restore point has the data, the user declines, or the stack has changed since the plan.
 pub(crate) async fn return_with_data(
     client: &Client,
     name: &str,
-    UndoOptions { to, yes, accepts_loss, disclosure, .. }: UndoOptions,
-) -> Result<(Scope, StateBeforeChange)> {
+    UndoOptions { to, is_dry_run, yes, accepts_loss, disclosure, .. }: UndoOptions,
+) -> Result<Option<(Scope, StateBeforeChange)>> {
     // The option is only for stacks, so a service with the name of its stack is never meant.
     let (stack, service) = name.split_once('/').unwrap_or((name, ""));
     if !service.is_empty() {
@@ -50,6 +50,9 @@ pub(crate) async fn return_with_data(
     if !accepts_loss && !returned.left.is_empty() {
         return Err(Failure::failed(DataReturn::refuse_loss(&returned.left)));
     }
+    if is_dry_run {
+        return Ok(None);
+    }
     confirm(&returned.ask(stack, undo.to), yes).await?;
     let before = follow::record_state(client, &[stack]).await?;
     let request = UndoRolloutRequest {
@@ -68,5 +71,5 @@ pub(crate) async fn return_with_data(
     }
     let remaining = release.services.into_iter().filter(|change| change.action != "remove");
     let services = remaining.map(|change| change.name).collect();
-    Ok((Scope::Stack { name: stack.to_owned(), services }, before))
+    Ok(Some((Scope::Stack { name: stack.to_owned(), services }, before)))
 }

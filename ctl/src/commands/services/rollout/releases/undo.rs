@@ -32,6 +32,7 @@ const ADVICE_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct UndoOptions {
     /// Release of the stack, or version of the service.
     pub(crate) to: Option<u64>,
+    pub(crate) is_dry_run: bool,
     pub(crate) yes: bool,
     pub(crate) accepts_loss: bool,
     /// True if an undo that changes an image takes no restore point.
@@ -90,15 +91,16 @@ pub(crate) async fn add_way_back(
     failure
 }
 
-/// Shows the plan for the return of a stack to a release, and makes that change. Returns what to wait for.
+/// Shows the plan for the return of a stack to a release, and makes that change. Returns what to wait for,
+/// or nothing after a dry run.
 ///
 /// # Errors
 /// If there is no such release, the user declines, or the stack has changed since the plan.
 pub(crate) async fn undo_stack(
     client: &Client,
     stack: String,
-    UndoOptions { to, yes, accepts_loss, skips_point, disclosure }: UndoOptions,
-) -> Result<(Scope, StateBeforeChange)> {
+    UndoOptions { to, is_dry_run, yes, accepts_loss, skips_point, disclosure }: UndoOptions,
+) -> Result<Option<(Scope, StateBeforeChange)>> {
     let releases = require_releases(client, &stack, Disclosure::Harmless).await?;
     let request = PlanUndoRequest { stack: stack.clone(), to, skips_point, ..Default::default() };
     let mut undo = plan_undo(client, request, disclosure).await?;
@@ -116,9 +118,12 @@ pub(crate) async fn undo_stack(
             print_sentence(&warning)?;
         }
         undo.plan.iter().try_for_each(|planned| plan::check_losses(planned, accepts_loss))?;
-        // Scripts are not asked, because a service that may have converted its data stays.
-        confirm("Apply these changes?", yes || !stdin().is_terminal()).await?;
     }
+    if is_dry_run {
+        return Ok(None);
+    }
+    // Scripts are not asked, because a service that may have converted its data stays.
+    confirm("Apply these changes?", yes || undo.is_rolled_back || !stdin().is_terminal()).await?;
     let before = follow::record_state(client, &[&stack]).await?;
     let request = UndoRolloutRequest {
         stack: stack.clone(),
@@ -131,11 +136,12 @@ pub(crate) async fn undo_stack(
     let release = request_undo(client, &stack, request).await?.unwrap_or_default();
     print_newly_kept(&undo, &release)?;
     let remaining = release.services.into_iter().filter(|change| change.action != "remove");
-    Ok((Scope::Stack { name: stack, services: remaining.map(|change| change.name).collect() }, before))
+    let services = remaining.map(|change| change.name).collect();
+    Ok(Some((Scope::Stack { name: stack, services }, before)))
 }
 
 /// Shows the plan for the return of a service to a version, and makes that change. `name` is the argument of
-/// the command, and `service` the full name. Returns what to wait for.
+/// the command, and `service` the full name. Returns what to wait for, or nothing after a dry run.
 ///
 /// # Errors
 /// If the cluster rejects the request, or the user does not confirm it.
@@ -143,8 +149,8 @@ pub(crate) async fn undo_service(
     client: &Client,
     name: &str,
     service: String,
-    UndoOptions { to, yes, accepts_loss, skips_point, disclosure }: UndoOptions,
-) -> Result<(Scope, StateBeforeChange)> {
+    UndoOptions { to, is_dry_run, yes, accepts_loss, skips_point, disclosure }: UndoOptions,
+) -> Result<Option<(Scope, StateBeforeChange)>> {
     let stack = service.split_once('/').unwrap_or_default().0;
     let request = PlanUndoRequest { service: service.clone(), to, skips_point, ..Default::default() };
     let mut undo = match plan_undo(client, request, disclosure).await {
@@ -166,6 +172,9 @@ pub(crate) async fn undo_service(
     if has_loss && !accepts_loss {
         return Err(refuse_risk(&service, to));
     }
+    if is_dry_run {
+        return Ok(None);
+    }
     confirm("Apply these changes?", !asks).await?;
     let before = follow::record_state(client, &[stack]).await?;
     // A consent is for this plan only. Otherwise, a script need not fail because of another change.
@@ -183,7 +192,7 @@ pub(crate) async fn undo_service(
     {
         print_newly_kept(&undo, &release)?;
     }
-    Ok((Scope::Services(vec![service]), before))
+    Ok(Some((Scope::Services(vec![service]), before)))
 }
 
 /// Returns the error for an undo that risks data without consent.
