@@ -7,7 +7,7 @@ use crate::{
     failure::{Failure, Result, format_error},
     steps::images::{names::parse_platform, registry},
 };
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, convert::Infallible};
 use wharf_image::{ImageConfig, ImportSource, ImportSpec};
 
 /// Creates an image and pushes it. `client` is `None` if the command runs without a cluster.
@@ -43,8 +43,18 @@ pub(crate) async fn import(client: Option<&Client>, args: Import) -> Result<()> 
         Some("-") => eprintln!("creating an image from standard input"),
         _ => eprintln!("creating an image from {}", args.source.display()),
     }
-    images.import(source, spec, &name).await.map_err(|error| Failure::failed(format_error(&error)))?;
-    transfer::push(&images, &name, &args.registry).await
+    let credentials = registry::credentials(&args.registry, name.registry())?;
+    // The connection is opened while the layer is compressed. The import does not wait for it.
+    let connecting = async {
+        images.prepare_push(&name, credentials.as_ref()).await;
+        std::future::pending::<Infallible>().await
+    };
+    let imported = tokio::select! {
+        imported = images.import(source, spec, &name) => imported,
+        never = connecting => match never {},
+    };
+    imported.map_err(|error| Failure::failed(format_error(&error)))?;
+    transfer::push(&images, &name, credentials).await
 }
 
 fn image_config(args: &Import) -> Result<ImageConfig> {

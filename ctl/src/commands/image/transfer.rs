@@ -12,7 +12,7 @@ use crate::{
     output::print_line,
     steps::images::{names::parse_platform, registry},
 };
-use wharf_image::{ImageName, Images, PullOptions, PullPolicy, PushOptions};
+use wharf_image::{Credentials, ImageName, Images, PullOptions, PullPolicy, PushOptions};
 
 /// Pulls an image into the local store.
 ///
@@ -57,20 +57,16 @@ pub(crate) async fn push_from_local_store(
     if target != name {
         images.tag(&name, &target).await?;
     }
-    push(&images, &target, args).await
+    push(&images, &target, registry::credentials(args, target.registry())?).await
 }
 
 /// Pushes an image from a store.
 ///
 /// # Errors
 /// If the image does not exist, or the registry rejects it.
-pub(crate) async fn push(images: &Images, name: &ImageName, args: &RegistryArgs) -> Result<()> {
+pub(crate) async fn push(images: &Images, name: &ImageName, credentials: Option<Credentials>) -> Result<()> {
     let progress = ProgressDisplay::new(&format!("pushing {}", name.familiar()));
-    let options = PushOptions {
-        credentials: registry::credentials(args, name.registry())?,
-        progress: Some(progress.clone()),
-        ..PushOptions::default()
-    };
+    let options = PushOptions { credentials, progress: Some(progress.clone()), ..PushOptions::default() };
     let pushed = images.push(name, &options).await;
     progress.finish();
     print_line(&format!("{name} {}", pushed?))

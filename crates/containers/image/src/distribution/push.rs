@@ -52,6 +52,13 @@ impl Images {
         self.push_as(name, name, options).await
     }
 
+    /// Connects to the registry of an image and logs in, so that a later push saves these round trips.
+    pub async fn prepare_push(&self, name: &ImageName, credentials: Option<&Credentials>) {
+        let credentials = self.push_client().credentials_or_stored(credentials, name).await;
+        // Any blob will do. If the request fails, the push meets and reports the same error.
+        let _ = self.push_client().blob_exists(name, &Digest::of(b""), credentials.as_ref()).await;
+    }
+
     /// Pushes the image that is stored as `local` under another name.
     pub(super) async fn push_as(
         &self,
