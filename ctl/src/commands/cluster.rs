@@ -11,7 +11,6 @@ pub(super) mod node;
 pub(super) mod notify;
 pub(super) mod proxy;
 pub(super) mod rebalance;
-pub(super) mod registry_identity;
 pub(super) mod restore;
 pub(super) mod token;
 mod traefik_file;

@@ -13,16 +13,8 @@ use wharf_proto::{
     v1::{Loss, LossKind, NodeRemoval, VolumeRemoval, plan_removal_request::Target},
 };
 
-/// Prints what is lost with a node. Returns the names of the losses, with which the removal accepts them.
-/// `force` is that option of the removal; `None` if the node is replaced instead.
-///
-/// # Errors
-/// If the node does not exist or cannot be removed, or no controller is reachable.
-pub(crate) async fn report_node(client: &Client, node: &str, force: Option<bool>) -> Result<Vec<String>> {
-    Ok(report_nodes(client, &[node], force).await?.remove(node).unwrap_or_default())
-}
-
-/// Prints what is lost with nodes that are removed together. Returns the accepted losses of each.
+/// Prints what is lost with nodes that are removed together. Returns the accepted losses of each. `force`
+/// is that option of the removal; `None` if a node is replaced instead.
 ///
 /// # Errors
 /// If a node does not exist, the first one cannot be removed, or no controller is reachable.

@@ -90,6 +90,7 @@ fn answers_name_a_node_that_is_cut_off_or_removed() {
     for command in [["node", "rm", "a2"], ["rm", "node", "a2"]] {
         let (_, refusal) = cluster.run_err(&command);
         assert!(refusal.contains("node a2 is ready") && !refusal.contains("measurements go"), "{refusal}");
+        cluster.expect_refusal(&format!("{} --force", command.join(" ")), "measurements go");
     }
 
     cluster.agent_host(1).disconnect();

@@ -1,6 +1,5 @@
 //! `wharf node`: changes the availability and the labels of nodes, and replaces or removes nodes.
 
-use super::registry_identity::warn_if_registry_stays;
 use crate::{
     cli::NodeCommand,
     client::{Client, into_nodes, list_request, request_id},
@@ -9,12 +8,13 @@ use crate::{
     output::{advise_wharf, print_line, print_sentence},
     prompts::confirm,
     steps::{
-        lists, losses,
+        lists,
         nodes::{
             drain::Drain,
             drain_progress::WaitLimit,
             evacuation::{evacuate, set_availability},
-            removal::remove,
+            registry_identity::warn_if_registry_stays,
+            removal::{Departure, announce, remove},
         },
     },
 };
@@ -78,9 +78,7 @@ pub(crate) async fn run(client: &Client, command: NodeCommand, limit: WaitLimit)
         NodeCommand::CheckLoss { switch } => super::balance_settings::set_check(client, switch).await,
         NodeCommand::Label { node, labels } => set_labels(client, &node, &labels).await,
         NodeCommand::Replace { node, new_node, volumes, yes } => {
-            if !volumes {
-                losses::report_node(client, &node, /* force */ None).await?;
-            }
+            announce(client, &[node.as_str()], Departure::Replacement { has_volumes: volumes }).await?;
             confirm(&format!("Remove node {node}, and rename {new_node} to {node}?"), yes).await?;
             let request = ReplaceNodeRequest {
                 request_id: request_id(),
@@ -101,14 +99,9 @@ pub(crate) async fn run(client: &Client, command: NodeCommand, limit: WaitLimit)
             print_line(&format!("the copies of node {node} are forgotten"))
         }
         NodeCommand::Rm { node, force, yes } => {
-            let accepted_losses = losses::report_node(client, &node, Some(force)).await?;
-            crate::operations::trust::warn_of_loss(
-                &into_nodes(client.get(&list_request(Kind::Node)).await?),
-                &node,
-            );
-            warn_if_registry_stays(client, &node).await;
+            let mut accepted = announce(client, &[node.as_str()], Departure::Removal { force }).await?;
             confirm(&format!("Remove node {node}?"), yes).await?;
-            remove(client, &node, force, accepted_losses).await
+            remove(client, &node, force, accepted.remove(&node).unwrap_or_default()).await
         }
     }
 }

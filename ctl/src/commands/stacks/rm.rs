@@ -37,11 +37,8 @@ pub(crate) async fn remove(client: &Client, args: Rm, wait_timeout: Duration) ->
     let names: Vec<String> = targets.iter().map(ToString::to_string).collect();
     let names_of_kind =
         |kind| targets.iter().filter_map(|target| target.find_name_if_kind(kind)).collect::<Vec<_>>();
-    let mut accepted_losses =
-        losses::report_nodes(client, &names_of_kind(Kind::Node), Some(args.force)).await?;
-    for node in names_of_kind(Kind::Node) {
-        eprintln!("{}", wharf_proto::history::describe_lost_history(node));
-    }
+    let departure = removal::Departure::Removal { force: args.force };
+    let mut accepted_losses = removal::announce(client, &names_of_kind(Kind::Node), departure).await?;
     let stacks = names_of_kind(Kind::Stack);
     warn_about_dependent_routes(client, &stacks, &names_of_kind(Kind::Service)).await;
     if args.volumes && stacks.is_empty() {

@@ -1,11 +1,54 @@
 //! Removes a node from the cluster.
 
+use super::registry_identity::warn_if_registry_stays;
 use crate::{
-    client::{Client, request_id},
+    client::{Client, into_nodes, list_request, request_id},
     failure::Result,
+    operations::trust::warn_of_loss,
     output::print_line,
+    steps::losses::report_nodes,
 };
-use wharf_proto::v1::RemoveNodeRequest;
+use std::collections::BTreeMap;
+use wharf_proto::{
+    history::describe_lost_history,
+    v1::{Kind, RemoveNodeRequest},
+};
+
+/// Way in which a node leaves the cluster.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Departure {
+    /// It is removed, with or without `--force`.
+    Removal { force: bool },
+    /// Another node gets its name and its labels, and may have its volumes.
+    Replacement { has_volumes: bool },
+}
+
+/// Prints all that is lost with nodes, before the question. Returns the accepted losses of each node.
+///
+/// # Errors
+/// If a node does not exist, the first one cannot be removed, or no controller is reachable.
+pub(crate) async fn announce(
+    client: &Client,
+    nodes: &[&str],
+    departure: Departure,
+) -> Result<BTreeMap<String, Vec<String>>> {
+    let accepted = match departure {
+        Departure::Removal { force } => report_nodes(client, nodes, Some(force)).await?,
+        Departure::Replacement { has_volumes: false } => {
+            report_nodes(client, nodes, /* force */ None).await?
+        }
+        Departure::Replacement { has_volumes: true } => BTreeMap::new(),
+    };
+    for node in nodes {
+        eprintln!("{}", describe_lost_history(node));
+        // A replacement takes over the label of trust.
+        if matches!(departure, Departure::Removal { .. }) {
+            warn_of_loss(&into_nodes(client.get(&list_request(Kind::Node)).await?), node);
+        }
+        warn_if_registry_stays(client, node).await;
+    }
+    Ok(accepted)
+}
 
 /// Removes a node from the cluster. `accepted_losses` names the losses that the user has seen.
 ///

@@ -13,7 +13,7 @@ fn is_on_machine(replica: &str, machine: &str) -> bool {
 }
 
 /// Warns if the machine of a node has a registry, which keeps its rights.
-pub(super) async fn warn_if_registry_stays(client: &Client, node: &str) {
+pub(crate) async fn warn_if_registry_stays(client: &Client, node: &str) {
     // Errors are ignored, because the command's own request reports an unknown node or a lost connection.
     let request = GetRequest { names: vec![node.to_owned()], ..list_request(Kind::Node) };
     let nodes = into_nodes(client.get(&request).await.unwrap_or_default());
