@@ -122,6 +122,6 @@ fn dns_data(clients: &[Ipv4Addr]) -> DnsData {
             data.view.tasks.insert(TaskId(task.into()), endpoint);
         }
     }
-    data.client_networks = clients.iter().map(|client| (IpAddr::from(*client), [NETWORK].into())).collect();
+    data.client_networks = clients.iter().map(|client| (IpAddr::from(*client), vec![NETWORK])).collect();
     data
 }

@@ -29,7 +29,7 @@ use wharf_files::descriptors::receive;
 
 use super::firewalls::blocks_dns_port;
 use super::ports::{DNS_PORT, OWN_DNS_PORT};
-use super::view::{ClusterView, DnsData, ViewChange};
+use super::view::{ClientChange, ClusterView, DnsData, ViewChange};
 use crate::error::format_error;
 use crate::host::subprocess::{Connection, send_request, start};
 
@@ -63,15 +63,17 @@ pub(crate) enum Request<'a> {
 pub(crate) struct DnsUpdate<'a> {
     view: Option<Cow<'a, ClusterView>>,
     change: Option<ViewChange>,
-    /// Data about this node's containers, which is everything except the view; `None` if it is unchanged.
-    clients: Option<Cow<'a, DnsData>>,
+    clients: ClientChange,
 }
 
 impl DnsUpdate<'_> {
     /// Applies the update to the previous data, and returns the result. Parts that the update lacks are kept.
     pub(crate) fn apply_to(self, previous: &DnsData) -> DnsData {
-        let mut data = self.clients.map_or_else(|| previous.clone(), Cow::into_owned);
-        data.view = self.view.map_or_else(|| previous.view.clone(), Cow::into_owned);
+        let mut data = previous.clone();
+        self.clients.apply_to(&mut data);
+        if let Some(view) = self.view {
+            data.view = view.into_owned();
+        }
         self.change.unwrap_or_default().apply_to(&mut data.view);
         data
     }
@@ -276,8 +278,8 @@ async fn send_data(
     // sent.
     let change = last_sent.and_then(|last_sent| ViewChange::between(&last_sent.view, &data.view));
     let view = change.is_none().then_some(Cow::Borrowed(&data.view));
-    let clients =
-        last_sent.is_none_or(|last_sent| !last_sent.has_same_clients(data)).then_some(Cow::Borrowed(data));
+    // A new process has no clients.
+    let clients = ClientChange::between(last_sent.unwrap_or(&DnsData::default()), data);
     let request = Request::Update(Box::new(DnsUpdate { view, change, clients }));
     connection.send::<bool>(&request).await.map(drop)
 }

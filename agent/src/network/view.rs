@@ -30,6 +30,7 @@ use super::wireguard::{self, Keys};
 pub(crate) use change::ViewChange;
 use change::apply_changes;
 pub(super) use change::list_changes;
+pub(super) use dns_data::ClientChange;
 pub use dns_data::{ClientTask, ComposeTask, DnsData};
 pub use host_routes::HostRoutes;
 use messages::{

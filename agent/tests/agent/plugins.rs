@@ -75,7 +75,8 @@ fn tasks_join_networks_of_cni_plugins() {
         let server_address = SocketAddr::from((two.network_addresses()[&5000], 80));
         assert_eq!(inside(&one.netns, move || client_address_seen_by(server_address)), "10.80.4.2");
         assert!(inside(&one.netns, || run("ip", &["route"])).contains("default via"));
-        let networks = router.dns_data().borrow().client_networks[&one.address.into()].clone();
+        let networks =
+            router.dns_data().borrow().client_networks[&std::net::IpAddr::from(one.address)].clone();
         assert_eq!(networks, [5000], "it may resolve names of the network");
 
         // This node has no plugins for the network `shop_wan`, so the task cannot join it.

@@ -166,7 +166,7 @@ fn each_stack_finds_its_own_service_if_two_have_the_same_name() {
     use RecordType::A;
     let index_for = |stack: Option<&str>| {
         let mut data = dns_data(&[(SHOP.into(), &[FRONT, BLOG_DEFAULT])]);
-        data.client_stacks.extend(stack.map(|stack| (SHOP.into(), stack.to_owned())));
+        data.client_stacks.extend(stack.map(|stack| (IpAddr::from(SHOP), stack.to_owned())));
         NameIndex::new(Arc::new(data))
     };
     let without_stack = index_for(None);

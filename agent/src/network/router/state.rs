@@ -13,6 +13,7 @@
 //! The *ingress network* carries the connections to *ingress ports*, which every node publishes. Such a port
 //! is *taken* if another process of this node listens on it.
 
+mod dns_clients;
 mod network_change;
 mod reboot;
 
@@ -27,6 +28,7 @@ use wharf_model::{
 };
 use wharf_proto::v1::NetworkNews;
 
+use self::dns_clients::DnsClients;
 use crate::network::address::AddressPool;
 use crate::network::path_fault::{Path, PathFault};
 use crate::network::paths::UnreachableTasks;
@@ -59,6 +61,7 @@ pub(super) struct State {
     unreachable_tasks: UnreachableTasks,
     /// Addresses to which nodes without a running agent may still lead connections.
     former_addresses: FormerAddresses,
+    dns_clients: DnsClients,
 }
 
 /// Former descriptions of the tasks that an update has changed or removed.
@@ -110,6 +113,7 @@ impl State {
             view,
             withdrawn: BTreeMap::new(),
             unreachable_tasks: UnreachableTasks::default(),
+            dns_clients: DnsClients::default(),
         };
         state.update_pools();
         state.set_ingress_ports(&published);
@@ -133,42 +137,8 @@ impl State {
 
     /// Returns the data that names are resolved from.
     pub(super) fn dns_data(&mut self) -> DnsData {
-        let mut dns_data =
-            DnsData { view: self.unreachable_tasks.avoid_broken_paths(&self.view), ..DnsData::default() };
-        for (task, attached) in &self.attached {
-            let stack = self.find_stack(*task, attached);
-            let networks = attached.list_name_networks(&self.view);
-            let client_task = attached.describe_client_task();
-            for address in attached.all_addresses() {
-                dns_data.client_networks.insert(address, networks.clone());
-                if let Some(client_task) = &client_task {
-                    dns_data.client_tasks.insert(address, client_task.clone());
-                }
-                if let Some(stack) = stack {
-                    dns_data.client_stacks.insert(address, stack.to_owned());
-                }
-                if !attached.links.is_empty() {
-                    dns_data.client_links.insert(address, attached.links.clone());
-                }
-                if !attached.dns.is_empty() {
-                    dns_data.client_name_servers.insert(address, attached.dns.clone());
-                }
-                if !attached.dns_search.is_empty() {
-                    dns_data.client_search_domains.insert(address, attached.dns_search.clone());
-                }
-            }
-        }
-        dns_data
-    }
-
-    /// Returns the stack of an attached task. Attachments from earlier versions have no stack. The stack of
-    /// such a task is taken from its service, and so is known only while the task is reachable.
-    fn find_stack<'a>(&'a self, task: TaskId, attached: &'a Attachment) -> Option<&'a str> {
-        if !attached.stack.is_empty() {
-            return Some(&attached.stack);
-        }
-        let service = self.view.services.get(&self.view.tasks.get(&task)?.service)?;
-        Some(&service.stack)
+        let view = self.unreachable_tasks.avoid_broken_paths(&self.view);
+        DnsData { view, ..self.dns_clients.update(&self.attached, &self.view) }
     }
 
     /// Applies an update from the controllers. Returns the tasks that it has changed or removed, whose

@@ -14,7 +14,7 @@ use super::{ClusterView, NodeNetwork, PeerNode, Service, TaskEndpoint};
 use crate::network::path_fault::{Path, PathFault};
 
 /// New values of the entries that have changed. `None` stands for a removed entry.
-type Entries<K, V> = Vec<(K, Option<V>)>;
+pub(super) type Entries<K, V> = Vec<(K, Option<V>)>;
 
 /// Change of nodes, services and tasks.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
