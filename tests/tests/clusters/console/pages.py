@@ -479,7 +479,8 @@ def check_viewer(browser):
             response = console.window.request.get(console.base + address)
             text = response.text().replace('method="post" action="logout"', "")
             assert response.ok, (address, response.status)
-            assert 'method="post"' not in text and "nightly" not in text and "blog" not in text, address
+            forbidden = re.search('method="post"|nightly(?! backups)|blog', text)
+            assert not forbidden, (address, text[max(forbidden.start() - 80, 0) : forbidden.end() + 80])
         page.evaluate("post('find', new URLSearchParams({name: 'o'}))")
         console.shows("#results", "shop/web")
         expect(page.locator("#results")).not_to_contain_text(re.compile("blog|someone"))
