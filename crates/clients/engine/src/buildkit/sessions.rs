@@ -22,6 +22,9 @@ pub(super) const ID_HEADER: &str = "x-docker-expose-session-uuid";
 /// Header of a new session with a key that is the same in all sessions for one directory of one machine.
 const SHARED_KEY_HEADER: &str = "x-docker-expose-session-sharedkey";
 
+/// HTTP/2 window of a call in bytes, with which the files of a distant client keep its line busy.
+const STREAM_WINDOW: u32 = 8 << 20;
+
 /// Clients by the id of their session. A build may ask for its client before the client has opened the
 /// session.
 pub(super) type Sessions = Rendezvous<ClientSession>;
@@ -54,8 +57,9 @@ impl Rendezvous<ClientSession> {
         connection: impl Read + Write + Unpin + Send + 'static,
     ) -> Result<(), ApiError> {
         let failed = |error: hyper::Error| ApiError::invalid(format!("session {id}: {error}"));
-        let (sender, connection) =
-            http2::handshake(TokioExecutor::new(), connection).await.map_err(failed)?;
+        let mut settings = http2::Builder::new(TokioExecutor::new());
+        settings.initial_stream_window_size(STREAM_WINDOW).initial_connection_window_size(4 * STREAM_WINDOW);
+        let (sender, connection) = settings.handshake(connection).await.map_err(failed)?;
         if !self.insert(id, ClientSession { sender, shared_key }) {
             return Err(ApiError::conflict(format!("session {id} already exists")));
         }

@@ -169,6 +169,8 @@ impl<W: Write> TreeWriter<W> {
             header.set_size(metadata.len());
             let file =
                 ExactLengthReader { file: File::open(path)?.take(metadata.len()), remaining: metadata.len() };
+            // The builder alone would make a system call for each 8 KiB.
+            let file = io::BufReader::with_capacity(metadata.len().min(64 << 10) as usize, file);
             return self.builder.append_data(&mut header, header_name, file);
         }
         set_type_without_data(&mut header, metadata)?;
