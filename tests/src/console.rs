@@ -28,6 +28,12 @@ impl<'a> Console<'a> {
         Console { cluster, base, _process: process }
     }
 
+    /// Returns the address of the start page. curl's cookies for it are in the cluster's file `cookies`.
+    #[must_use]
+    pub fn address(&self) -> &str {
+        &self.base
+    }
+
     /// Returns the HTML of a page, such as `node?name=a1`.
     ///
     /// # Panics

@@ -20,8 +20,10 @@ use std::{
 
 /// TAP devices, each with its bridge. The first bridge is that of the switch.
 const ENDS: [(&str, &str); 2] = [("tap0", "br0"), ("tap1", "br1")];
-/// Room for a frame. The devices have no offloads, so the kernel splits larger packets.
-const FRAME_BYTES: usize = 2048;
+/// Room for a frame with its headers. The kernel passes up to 64 KiB of TCP in one frame.
+const FRAME_BYTES: usize = 66 << 10;
+/// Work that the kernel leaves undone. Frames of 1,500 bytes would cost more than the programs under test.
+const OFFLOADS: libc::c_uint = libc::TUN_F_CSUM | libc::TUN_F_TSO4 | libc::TUN_F_TSO6;
 
 /// Hosts that are far from the others of their switch. They return to it when this value is dropped.
 #[derive(Debug)]
@@ -78,9 +80,14 @@ fn open_tap(name: &str) -> io::Result<File> {
     for (to, byte) in request.ifr_name.iter_mut().zip(name.bytes()) {
         *to = byte as libc::c_char;
     }
-    request.ifr_ifru.ifru_flags = (libc::IFF_TAP | libc::IFF_NO_PI) as libc::c_short;
+    // A header before each frame tells the other device about the offloads.
+    request.ifr_ifru.ifru_flags = (libc::IFF_TAP | libc::IFF_NO_PI | libc::IFF_VNET_HDR) as libc::c_short;
     // SAFETY: TUNSETIFF takes a pointer to such a request, which lives until the call returns.
     if unsafe { libc::ioctl(file.as_raw_fd(), libc::TUNSETIFF, &mut request) } < 0 {
+        return Err(io::Error::last_os_error());
+    }
+    // SAFETY: TUNSETOFFLOAD takes an integer.
+    if unsafe { libc::ioctl(file.as_raw_fd(), libc::TUNSETOFFLOAD, libc::c_ulong::from(OFFLOADS)) } < 0 {
         return Err(io::Error::last_os_error());
     }
     Ok(file)
@@ -90,7 +97,7 @@ fn open_tap(name: &str) -> io::Result<File> {
 fn copy_late(from: Arc<File>, to: Arc<File>, delay: Duration) {
     let (sender, frames) = mpsc::channel();
     thread::spawn(move || {
-        let mut frame = [0; FRAME_BYTES];
+        let mut frame = vec![0; FRAME_BYTES];
         while let Ok(length @ 1..) = (&*from).read(&mut frame)
             && sender.send((Instant::now() + delay, frame[..length].to_vec())).is_ok()
         {}

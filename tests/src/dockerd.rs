@@ -1,8 +1,9 @@
-//! A real dockerd with its own namespaces for mounts and processes, and its own network or that of a node. It
+//! A real dockerd with its own namespaces for mounts and processes, and its own network or that of a host. It
 //! has no route to the outside, and shares no file or socket with another Docker daemon.
 
 use crate::{
-    cluster::Cluster, docker::find_clients, node_resources::children, process::Process, wait::wait_until,
+    cluster::Cluster, docker::find_clients, host::Host, node_resources::children, process::Process,
+    wait::wait_until,
 };
 use nix::{
     sys::signal::{Signal, kill},
@@ -36,7 +37,7 @@ container=test exec docker-init -- dockerd --config-file /run/daemon.json --log-
     --host "unix://$DIRECTORY/socket" --host unix:///run/docker.sock --pidfile /run/docker.pid \
     --data-root "$DIRECTORY/data" --exec-root /run/docker \
     --exec-opt native.cgroupdriver=cgroupfs --cgroup-parent "/$CGROUP" \
-    --default-address-pool base=10.200.0.0/16,size=24 --dns 127.0.0.1"#;
+    --default-address-pool base=10.200.0.0/16,size=24 --dns 127.0.0.1 $OPTIONS"#;
 
 /// Version and settings of a dockerd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,6 +50,8 @@ pub enum Engine {
     ContainerdStore,
     /// Version 28 or later, with containerd's store of images. Its clients can build with BuildKit.
     Current,
+    /// Version 28 or later, with the classic store of images.
+    CurrentWithClassicStore,
     /// Version 26, with `userns-remap`.
     UserNamespaces,
 }
@@ -58,8 +61,8 @@ pub enum Engine {
 enum Network {
     /// A new one with this address.
     Own(String),
-    /// The file of a node's namespace.
-    OfNode(PathBuf),
+    /// The file of a host's namespace, and the options with which dockerd serves or reaches other hosts.
+    OfHost { file: PathBuf, options: String },
 }
 
 /// Running dockerd. Dropping it ends its containers.
@@ -88,8 +91,22 @@ impl Dockerd {
     /// If dockerd is not installed, or does not start.
     #[must_use]
     pub fn start_on_node(cluster: &Cluster, agent: usize, engine: Engine) -> Self {
-        let network = Network::OfNode(cluster.agent_host(agent).network());
+        let network = Network::OfHost { file: cluster.agent_host(agent).network(), options: String::new() };
         Dockerd::start_in(&cluster.dockerd_dir(agent), engine, network)
+    }
+
+    /// Starts a dockerd on `host`, with further options that are separated by spaces. Its data is in
+    /// `directory`, whose last name no other dockerd may have.
+    ///
+    /// # Panics
+    /// If dockerd is not installed, or does not start.
+    #[must_use]
+    pub fn start_on_host(directory: &Path, host: &Host, engine: Engine, options: &str) -> Self {
+        Dockerd::start_in(
+            directory,
+            engine,
+            Network::OfHost { file: host.network(), options: options.to_owned() },
+        )
     }
 
     fn start_in(directory: &Path, engine: Engine, network: Network) -> Self {
@@ -204,6 +221,7 @@ fn boot(directory: &Path, engine: Engine, network: &Network) -> Process {
         Engine::Debian13 => ("dockerd", classic),
         Engine::ContainerdStore => ("dockerd", containerd),
         Engine::Current => ("current-dockerd", containerd),
+        Engine::CurrentWithClassicStore => ("current-dockerd", classic),
         Engine::UserNamespaces => {
             ("dockerd", r#"{"storage-driver": "overlay2", "userns-remap": "nobody:nogroup"}"#)
         }
@@ -224,7 +242,9 @@ fn boot(directory: &Path, engine: Engine, network: &Network) -> Process {
     command.arg("--pdeathsig=KILL");
     match network {
         Network::Own(address) => command.args(["unshare", "--net"]).env("ADDRESS", address),
-        Network::OfNode(file) => command.args(["nsenter", &format!("--net={}", file.display()), "unshare"]),
+        Network::OfHost { file, options } => {
+            command.args(["nsenter", &format!("--net={}", file.display()), "unshare"]).env("OPTIONS", options)
+        }
     };
     command.args(["--pid", "--kill-child", "--mount-proc", "--propagation=private", "sh", "-c", BOOT]);
     Process::spawn(command, &directory.join("log"))

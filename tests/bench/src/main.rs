@@ -14,12 +14,12 @@ mod docker;
 mod docker_socket;
 mod etcd;
 mod failover;
+mod features;
 mod fsync;
 mod history;
 mod idle;
 mod leader_kill;
 mod load;
-mod log_search;
 mod network;
 mod node;
 mod node_lost;
@@ -29,11 +29,9 @@ mod protect;
 mod proxy;
 mod pull;
 mod rates;
-mod rebuild;
 mod registry;
 mod registry_client;
 mod report;
-mod run;
 mod scrape;
 mod sites;
 mod spread;
@@ -67,6 +65,9 @@ struct Cli {
 
 #[derive(Subcommand, Debug)]
 enum Benchmark {
+    /// Each feature through `wharf`, Docker's API, the console and gRPC, on a small and a large input, near
+    /// and far, beside its peer or floor. The table is sorted by the gap
+    Features(features::FeaturesArgs),
     /// Start and remove 50 replicas on one node, with the memory usage of controllers, agent and shims, then
     /// start 500 replicas and measure 100 idle ones
     Node,
@@ -80,8 +81,6 @@ enum Benchmark {
     Scrape,
     /// CPU time and disk space that the history of measurements costs an agent with 100 containers
     History,
-    /// Time of `wharf logs --grep` in a log of 1 GB, compared with `grep` on the same files
-    LogSearch(log_search::LogSearchArgs),
     /// Time until Chromium shows the console's start page with 500 services, and the size of its first load
     Console,
     /// Time of the plan for 100 and for 1,000 new or updated services: with volumes, host paths, a chain of
@@ -126,14 +125,11 @@ enum Benchmark {
     /// `git push`
     Deploy(deploy::DeployArgs),
     /// Time to pull and unpack an image of 300 MB in 8 layers, compared with a separate dockerd and the same
-    /// local registry
+    /// local registry. With --nodes, the time until a new image serves on all nodes
     Pull(pull::PullArgs),
     /// Downloads from the registry, and time until all tasks run, when 50 real agents start a new image
     /// together
     Spread(spread::SpreadArgs),
-    /// Time of `wharf run --rm IMAGE true` with the image on the node, with three controllers and one agent,
-    /// compared with `docker run --rm` of a separate dockerd
-    Run(run::RunArgs),
     /// Speed of `docker run`, `docker ps`, docker-py, and the output of containers at a node's Docker socket,
     /// compared with a separate dockerd, and the memory that the socket needs
     Docker(docker_socket::DockerArgs),
@@ -149,9 +145,6 @@ enum Benchmark {
     Proxy(proxy::ProxyArgs),
     /// Time of pushes to the registry and of lists of its tags, compared with Docker's registry
     Registry(registry::RegistryArgs),
-    /// Time of `wharf image build` with a context of 1 GB: first build, everything cached, and one changed
-    /// file
-    Rebuild(rebuild::RebuildArgs),
 }
 
 impl Benchmark {
@@ -159,10 +152,13 @@ impl Benchmark {
     /// checked when these start, because options can leave them out.
     fn list_needs(&self) -> &'static [&'static str] {
         match self {
-            Benchmark::Adopt(_) => &["dockerd/complete", "newest-docker-clients/complete"],
+            Benchmark::Adopt(_) => &["dockerd/complete", tools::NEWEST_CLIENTS],
             Benchmark::Console => &["python-tools/bin/playwright"],
             Benchmark::Docker(_) => &["docker-clients/complete"],
             Benchmark::Failover(_) => &["servers/orders"],
+            Benchmark::Features(_) => {
+                &[tools::CURRENT_DOCKERD, tools::NEWEST_CLIENTS, "api-clients/complete"]
+            }
             Benchmark::Move(_) => &["servers/cache", "criu/complete"],
             Benchmark::Nomad(args) if args.needs_nomad() => &[tools::NOMAD],
             Benchmark::Proxy(_) => &["peers/complete", "servers/web", "python-tools/complete"],
@@ -184,12 +180,12 @@ fn main() -> anyhow::Result<()> {
     let dir = dir.unwrap_or_else(std::env::temp_dir);
     let mut report = Report::start();
     match benchmark {
+        Benchmark::Features(args) => features::measure(&args, &mut report)?,
         Benchmark::Node => node::measure(&mut report),
         Benchmark::Agents(args) => agents::measure(&args, &mut report)?,
         Benchmark::Idle(args) => idle::measure(&args, &dir, &mut report)?,
         Benchmark::Scrape => scrape::measure(&mut report),
         Benchmark::History => history::measure(&mut report),
-        Benchmark::LogSearch(args) => log_search::measure(&args, &mut report)?,
         Benchmark::Console => console::measure(&mut report),
         Benchmark::Plan => runtime()?.block_on(plan::measure(&mut report))?,
         Benchmark::Writes(args) => runtime()?.block_on(rates::writes(&args, &dir, &mut report))?,
@@ -204,15 +200,14 @@ fn main() -> anyhow::Result<()> {
         Benchmark::Protect(args) => protect::measure(&args, &mut report)?,
         Benchmark::Adopt(args) => adopt::measure(&args, &mut report)?,
         Benchmark::Deploy(args) => deploy::measure(&args, &dir, &mut report)?,
+        Benchmark::Pull(args) if !args.nodes.is_empty() => pull::measure_serving(&args, &dir, &mut report)?,
         Benchmark::Pull(args) => runtime()?.block_on(pull::measure(&args, &dir, &mut report))?,
         Benchmark::Spread(args) => spread::measure(&args, &mut report)?,
-        Benchmark::Run(args) => run::measure(&args, &dir, &mut report)?,
         Benchmark::Docker(args) => docker_socket::measure(&args, &dir, &mut report)?,
         Benchmark::Network(args) => network::measure(&args, &dir, &mut report)?,
         Benchmark::Sites => sites::measure(&mut report)?,
         Benchmark::Proxy(args) => proxy::measure(&args, &mut report)?,
         Benchmark::Registry(args) => registry::measure(&args, &dir, &mut report)?,
-        Benchmark::Rebuild(args) => rebuild::measure(&args, &dir, &mut report)?,
     }
     report.finish(json.as_deref())
 }

@@ -44,9 +44,7 @@ const PORT: u16 = 5000;
 const KINDS: [(&str, &str, f64); 3] =
     [("bits", "Gbit/s", 1e9), ("requests", "requests/s", 1.0), ("connections", "connections/s", 1.0)];
 const OVERLAY: &str = "Docker, two nodes, overlay";
-/// Paths with which the others between two nodes are compared: the name, and the words in a comparison.
-const REFERENCES: [(&str, &str); 2] =
-    [(OVERLAY, "Docker's overlay"), (TRACKED_FLOOR, "the floor with connection tracking")];
+const ENCRYPTED_OVERLAY: &str = "Docker, two nodes, encrypted overlay";
 
 /// Measured path from a client to a server.
 struct NetworkPath<'a> {
@@ -62,9 +60,15 @@ impl<'a> NetworkPath<'a> {
         NetworkPath { name: name.into(), client: Box::new(client), address: address.into() }
     }
 
-    /// Returns whether the path does the same job as Docker's overlay network.
-    fn is_like_overlay(&self) -> bool {
-        self.name.contains("two nodes") && !self.name.contains("encrypted")
+    /// Returns the paths that do the same job, each with its name and the words in a comparison.
+    fn list_references(&self) -> &'static [(&'static str, &'static str)] {
+        if self.name.contains("encrypted") {
+            &[(ENCRYPTED_OVERLAY, "Docker's encrypted overlay")]
+        } else if self.name.contains("two nodes") {
+            &[(OVERLAY, "Docker's plain overlay"), (TRACKED_FLOOR, "the floor with connection tracking")]
+        } else {
+            &[]
+        }
     }
 
     /// Runs the client for some seconds. Returns the number of bits, requests or connections per second.
@@ -88,7 +92,7 @@ pub fn measure(args: &NetworkArgs, dir: &Path, report: &mut Report) -> anyhow::R
     println!("congestion control: {}", control.trim());
     eprintln!("starting the nodes and their containers");
     let cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::realistic() });
-    // Docker and the floors do not encrypt. The network `secret` still does, as all networks do by default.
+    // Plain paths are compared with plain ones. The network `secret` still does, as all networks do by default.
     cluster.run_line("network pool --private 10.88.0.0/24");
     let tag = "1";
     let (image, root) = import_program(&cluster, "traffic", tag);
@@ -117,7 +121,7 @@ pub fn measure(args: &NetworkArgs, dir: &Path, report: &mut Report) -> anyhow::R
         paths.extend(docker.paths()?);
     }
     // The machine's speed drifts. So compared paths follow each other, and every other round runs backwards.
-    paths.sort_by_key(NetworkPath::is_like_overlay);
+    paths.sort_by_key(NetworkPath::list_references);
     let mut order = Vec::from_iter(0..paths.len());
     // Measured values by the indexes of their kind in `KINDS` and of their path in `paths`.
     let mut results: BTreeMap<(usize, usize), Vec<f64>> = BTreeMap::new();
@@ -138,7 +142,7 @@ pub fn measure(args: &NetworkArgs, dir: &Path, report: &mut Report) -> anyhow::R
         let Spread { median, min, max, .. } = spread;
         println!("{name}: median {median:.digits$} {unit} ({min:.digits$} to {max:.digits$})");
         report.add(&format!("{name} ({unit})"), &spread);
-        for (reference, label) in REFERENCES.into_iter().filter(|_| paths[index].is_like_overlay()) {
+        for &(reference, label) in paths[index].list_references() {
             let other = paths.iter().position(|path| path.name == reference);
             let Some(other) = other.filter(|other| *other != index) else { continue };
             // Each value is divided by the other path's value of the same round.
@@ -244,6 +248,17 @@ fn start_wharf_services<'a>(
 /// Docker swarm of two nodes.
 struct Swarm {
     daemons: [Docker; 2],
+    has_encrypted_overlay: bool,
+}
+
+/// Returns true if the kernel has the cipher of Docker's encrypted overlay. Without it, dockerd creates such
+/// a network all the same.
+fn supports_ipsec() -> anyhow::Result<bool> {
+    // The state ends with its namespace.
+    let line = "--net ip xfrm state add src 10.0.0.1 dst 10.0.0.2 proto esp spi 256 mode transport \
+                aead rfc4106(gcm(aes)) 0x0000000000000000000000000000000000000001 64";
+    let output = Command::new("unshare").args(line.split(' ')).output().context("cannot run unshare")?;
+    Ok(output.status.success())
 }
 
 /// Name of the image in Docker.
@@ -291,7 +306,14 @@ impl Swarm {
             ];
             one.run(&[&service[..], &server].concat())?;
         }
-        Ok(Swarm { daemons })
+        let has_encrypted_overlay = supports_ipsec()?;
+        if has_encrypted_overlay {
+            let create = "network create -d overlay --attachable -o encrypted --subnet 10.94.0.0/16 secret";
+            one.run(&Vec::from_iter(create.split(' ')))?;
+            one.run(&["network", "connect", "secret", "client"])?;
+            run(two, "hidden", "secret", &server)?;
+        }
+        Ok(Swarm { daemons, has_encrypted_overlay })
     }
 
     fn paths(&self) -> anyhow::Result<Vec<NetworkPath<'_>>> {
@@ -318,6 +340,14 @@ impl Swarm {
             NetworkPath::new("Docker, one node, bridge", task_address(one, "here", "near")?, client),
             NetworkPath::new(OVERLAY, task_address(two, "there", "far")?, client),
         ];
+        if self.has_encrypted_overlay {
+            paths.push(NetworkPath::new(ENCRYPTED_OVERLAY, task_address(two, "hidden", "secret")?, client));
+        } else {
+            println!(
+                "Docker's encrypted overlay is not measured, because this kernel has no IPsec with AES-GCM; \
+                 Wharf's encrypted path has no peer"
+            );
+        }
         // dockerd has loaded this part of the kernel if it exists. Without it, the addresses of services have
         // no route.
         if Path::new("/proc/net/ip_vs").exists() {

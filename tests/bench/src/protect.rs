@@ -1,6 +1,5 @@
 //! Costs of backups and restore points, for a small database beside many files that do not change.
 
-mod copies;
 mod own_build;
 
 use crate::report::{Report, Spread, report_times};
@@ -29,9 +28,8 @@ pub struct ProtectArgs {
     #[arg(long, value_delimiter = ',', default_value = "1,10", value_parser = clap::value_parser!(u64).range(1..=100))]
     sizes: Vec<u64>,
 
-    /// Measure only the backups, the restore points, the point of an own build, or the copies: snapshots,
-    /// restores and moves
-    #[arg(long, value_parser = ["backups", "points", "own-build", "copies"])]
+    /// Measure only the backups, the restore points, or the point of an own build
+    #[arg(long, value_parser = ["backups", "points", "own-build"])]
     only: Option<String>,
 }
 
@@ -212,9 +210,6 @@ volumes:
 /// Runs the benchmark and prints the results.
 pub fn measure(args: &ProtectArgs, report: &mut Report) -> Result<()> {
     let is_wanted = |part: &str| args.only.as_deref().is_none_or(|only| only == part);
-    if is_wanted("copies") {
-        copies::measure(args.rounds, report)?;
-    }
     if is_wanted("own-build") {
         own_build::measure(&Wiki::start(/* gigabytes */ 0, args.rounds)?, args.rounds, report)?;
     }

@@ -84,8 +84,9 @@ pub fn measure(args: &ProxyArgs, report: &mut Report) -> anyhow::Result<()> {
     compare("requests", &|candidate| count_requests(&cluster, candidate, false, args.seconds))?;
     compare("requests with TLS", &|candidate| count_requests(&cluster, candidate, true, args.seconds))?;
     compare("new TLS connections", &|candidate| count_handshakes(&cluster, candidate, args.seconds))?;
+    // This is the default. The peers still write no log.
     cluster.run_ok(&["proxy", "set", "--access-log", "all"]);
-    compare("requests, with an access log only in Wharf", &|candidate| {
+    compare("requests, with Wharf's default access log and none in the peers", &|candidate| {
         count_requests(&cluster, candidate, false, args.seconds)
     })
 }

@@ -1,5 +1,9 @@
 //! Time to pull and unpack an image, compared with dockerd and the same registry.
 
+mod serving;
+
+pub use serving::measure_serving;
+
 use crate::{
     clusters::free_port,
     docker::{Docker, wait_until_ready},
@@ -19,7 +23,7 @@ use wharf_image::{
     Digest, ImageName, Images, ImagesOptions, Platform, PullOptions, RegistryImage, RegistryOptions,
     Transfer, bundle, registry::RegistryClient, storage::content::ContentStore,
 };
-use wharf_tests::{Process, program_directory};
+use wharf_tests::{Process, busybox_rootfs, program_directory};
 
 /// Size of each layer in percent of the image.
 const LAYER_PERCENTAGES: [u64; 8] = [30, 20, 15, 10, 10, 8, 5, 2];
@@ -46,6 +50,11 @@ pub struct PullArgs {
     /// Number of rounds. Each pulls with Wharf and with Docker
     #[arg(long, default_value_t = 5, value_name = "N")]
     rounds: usize,
+
+    /// Measure the time from the command until the image serves on this many nodes, such as 1,10. The disk
+    /// needs 1.5 times the size for each node
+    #[arg(long, value_delimiter = ',', value_name = "N", value_parser = clap::value_parser!(u8).range(1..=50))]
+    pub nodes: Vec<u8>,
 
     /// Do not measure Docker
     #[arg(long)]
@@ -143,7 +152,7 @@ async fn publish(size: u64, name: &ImageName, directory: &Path) -> anyhow::Resul
 }
 
 /// Writes an archive in the format of `docker save`: uncompressed layers, a config and a manifest. Returns
-/// the number of files.
+/// the number of files. The image runs a web server on port 80.
 fn write_archive(path: &Path, size: u64) -> anyhow::Result<usize> {
     let mut paths = Vec::new();
     for source in SOURCES {
@@ -157,6 +166,9 @@ fn write_archive(path: &Path, size: u64) -> anyhow::Result<usize> {
     let mut diff_ids = Vec::new();
     let mut layers = Vec::new();
     let mut count = 0;
+    let server = tempfile::tempdir()?;
+    busybox_rootfs(server.path());
+    fs::write(server.path().join("data/index.html"), "hello")?;
     for (index, share) in LAYER_PERCENTAGES.iter().enumerate() {
         let mut layer = tar::Builder::new(Vec::new());
         layer.follow_symlinks(false);
@@ -171,6 +183,10 @@ fn write_archive(path: &Path, size: u64) -> anyhow::Result<usize> {
             remaining_bytes -= length;
             count += 1;
         }
+        if index + 1 == LAYER_PERCENTAGES.len() {
+            layer.append_path_with_name(server.path().join("bin/busybox"), "busybox")?;
+            layer.append_path_with_name(server.path().join("data/index.html"), "index.html")?;
+        }
         let bytes = layer.into_inner()?;
         diff_ids.push(Digest::of(&bytes).to_string());
         let name = format!("{index}/layer.tar");
@@ -178,7 +194,8 @@ fn write_archive(path: &Path, size: u64) -> anyhow::Result<usize> {
         layers.push(name);
     }
     let config = serde_json::json!({
-        "architecture": Platform::host().architecture, "os": "linux", "config": {"Cmd": ["/bin/true"]},
+        "architecture": Platform::host().architecture, "os": "linux",
+        "config": {"Cmd": ["/busybox", "httpd", "-f", "-h", "/"]},
         "rootfs": {"type": "layers", "diff_ids": diff_ids},
     });
     let list = serde_json::json!([{"Config": "config.json", "RepoTags": [], "Layers": layers}]);

@@ -6,11 +6,13 @@ use std::path::{Path, PathBuf};
 
 // Each of these is a path below `target`.
 pub const CADDY: &str = "peers/usr/bin/caddy";
+pub const CURRENT_DOCKERD: &str = "current-dockerd/complete";
 pub const DOCKER: &str = "docker-clients/bin/docker";
 pub const DOCKER_PYTHON: &str = "docker-clients/python/bin/python";
 pub const DOCKER_REGISTRY: &str = "peers/usr/bin/docker-registry";
 pub const ETCD: &str = "peers/usr/bin/etcd";
 pub const HAPROXY: &str = "peers/usr/sbin/haproxy";
+pub const NEWEST_CLIENTS: &str = "newest-docker-clients/complete";
 pub const NGINX: &str = "peers/usr/sbin/nginx";
 pub const NOMAD: &str = "nomad/bin/nomad";
 pub const WRK: &str = "peers/usr/bin/wrk";
