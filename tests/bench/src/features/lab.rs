@@ -6,7 +6,7 @@ use crate::tools;
 use anyhow::{Context, Result, anyhow, bail};
 use futures::future::try_join_all;
 use std::{
-    fs, io,
+    io,
     path::{Path, PathBuf},
     process::Command,
     time::{Duration, Instant},
@@ -23,9 +23,9 @@ use wharf_tests::{
 /// Seconds after which a script has failed.
 const TIMEOUT: &str = "150";
 /// Number of connections that measure the link. TCP's window would limit a single one.
-const LINK_CONNECTIONS: usize = 16;
+const LINK_CONNECTIONS: usize = 4;
 /// Time in which they gain speed, and for which their bytes are counted afterwards.
-const LINK_TIME: Duration = Duration::from_millis(1500);
+const LINK_TIME: Duration = Duration::from_secs(2);
 
 /// Starts the measured cluster.
 pub fn start_cluster() -> Cluster {

@@ -71,7 +71,7 @@ fn serve_with_docker(archive: &str, nodes: u8, dir: &Path) -> Result<Duration> {
     let (client, registry_host) = (switch.add_host("client", 2), switch.add_host("registry", 20));
     let program = |name: &str| program_directory().join(name).to_string_lossy().into_owned();
     let mut registry = registry_host.command(&program("wharf-registry"));
-    registry.args(["--allow-everyone", "--listen", REGISTRY, "--data-dir"]);
+    registry.args(["--allow-everyone", "--plain-http", "--listen", REGISTRY, "--data-dir"]);
     registry.arg(directory.path().join("registry"));
     let _registry = Process::spawn(registry, &directory.path().join("registry.log"));
     let wharf = |args: &[&str]| {
