@@ -256,7 +256,8 @@ services:
     cluster.fetch_route(0, "http://unrouted.test/", &[]).unwrap_err();
     let all = cluster.wait_for_output("proxy logs", &["/missing", "unrouted.test"]);
     assert!(!all.contains("/health"), "{all}");
-    let failed = cluster.wait_for_output("--context ann proxy logs --status 404", &["/missing", "shop/web."]);
+    let failed =
+        cluster.wait_for_output("--context ann proxy logs --status 404 shop/", &["/missing", "shop/web."]);
     assert!(!failed.contains("unrouted") && !failed.contains(" 200 "), "{failed}");
     assert_eq!(cluster.run_line("--context bob proxy logs -o json"), "");
     let burst = vec!["http://shop.test/missing"; 50];
@@ -272,7 +273,7 @@ services:
         let is_measured = |sum: &Result<f64, String>| sum.as_ref().is_ok_and(|sum| *sum > 0.0);
         let _ = wait_until(&format!("{options} has {field}"), 120, || count(options, field), is_measured);
     }
-    cluster.wait_for_output("--context ann stats --since 1h --replicas shop", &["shop/web.1", "shop/web.2"]);
+    cluster.wait_for_output("--context ann stats --since 1h --replicas shop/", &["shop/web.1", "shop/web.2"]);
     cluster.wait_for_output("--context ann stats --since 1h --replicas --routes", &["REPLICA", "shop/web.2"]);
     cluster.expect_refusal("--context bob stats --since 1h shop/web.2", "there are no measurements");
 
