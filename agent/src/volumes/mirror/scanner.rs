@@ -243,7 +243,8 @@ impl ScanRound<'_> {
             )?;
         }
         let changed = reader.find_changed(&offsets, &entry.blocks)?;
-        let are_read_together = |first: &u64, next: &u64| first + block_size == *next && next % READ_SIZE > 0;
+        let are_read_together =
+            |first: &u64, next: &u64| first + block_size == *next && !next.is_multiple_of(READ_SIZE);
         for run in changed.chunk_by(are_read_together) {
             // The blocks may have changed again, so the hashes are computed from the data that is sent.
             let whole = BlockReader { block_size: block_size * run.len() as u64, ..reader };

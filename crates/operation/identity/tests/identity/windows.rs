@@ -49,7 +49,7 @@ async fn start_server(authority: &Authority) -> String {
 /// Checks that each of `count` endless streams sends about one window, and that another call passes them.
 async fn check_stalled_streams(channel: Channel, count: u32, window: usize) {
     let counters: Vec<Arc<AtomicUsize>> = (0..count).map(|_| Arc::default()).collect();
-    for counter in counters.iter().cloned() {
+    for counter in counters.iter().map(Arc::clone) {
         let messages = std::iter::repeat_with(move || {
             counter.fetch_add(CHUNK.len(), Ordering::Relaxed);
             StreamData { data: Some(Data::Bytes(Bytes::from_static(&CHUNK))) }
