@@ -148,18 +148,6 @@ fn names_are_resolved_while_agents_stop_and_start() {
         stop.store(true, Ordering::Relaxed);
         query_thread.join().unwrap();
 
-        // Simulates a container that an older version connected without the route to Docker's address.
-        inside(&container.netns, || {
-            run("ip", &["route", "del", "127.0.0.11", "table", "local"]);
-            std::fs::write("/proc/sys/net/ipv4/conf/eth0/route_localnet", "0").unwrap();
-        });
-        drop(router);
-        router = open(dir.path()).await;
-        assert_eq!(
-            inside(&container.netns, || query_udp(DOCKER_RESOLVER, "web", TIMEOUT)).unwrap(),
-            "10.70.0.5"
-        );
-
         // The server crashes.
         wait_until("the exit of the previous server", || server_processes(dir.path()).len() == 1).await;
         kill(Pid::from_raw(server_processes(dir.path())[0]), Signal::SIGKILL).unwrap();

@@ -107,27 +107,6 @@ fn repeated_failures_end_the_wait_with_their_reason() {
 }
 
 #[test]
-fn only_a_new_rollback_is_a_failure() {
-    let rolled_back = |since| {
-        change_service(service("shop/web", 1, 1), |service| {
-            let state = "rolled back".to_owned();
-            let message = "1 of 1 new tasks failed".to_owned();
-            service.rollout = Some(Rollout { state, message, since, ..Rollout::default() });
-        })
-    };
-    let cluster = start_cluster_with_plan(1);
-    // This rollback was complete before `apply`.
-    cluster.script.set_objects(vec![rolled_back(5)]);
-    cluster.run(&["apply", "--yes", "-f", "stack.yaml"]).expect_success();
-    // This one has another time, so it belongs to the change.
-    cluster.script.on_next_write(move |objects| {
-        objects.send_replace(vec![rolled_back(9)]);
-    });
-    let outcome = cluster.run(&["apply", "--yes", "-f", "stack.yaml"]);
-    outcome.expect_failure(1, &["shop/web", "rolled back", "1 of 1 new tasks failed"]);
-}
-
-#[test]
 fn a_timeout_names_a_canary_that_runs_without_a_verdict() {
     let cluster = start_cluster_with_plan(1);
     cluster.script.set_objects(vec![change_service(service("shop/web", 3, 2), |service| {

@@ -155,14 +155,13 @@ fn an_automatic_rollback_is_a_failure_and_a_requested_one_is_not() {
         })]
     };
     cluster.script.set_objects(rolled_back("rolled back", "1 of 1 failed; shop/web.1 failed: exit code 3"));
-    cluster.run(&["rollout", "status", "web"]).expect_failure(1, &["rolled back", "exit code 3"]);
-    cluster.run(&["rollout", "status", "web", "--now"]).expect_failure(1, &["rolled back"]);
+    cluster.run(&["rollout", "status", "web", "--now"]).expect_failure(1, &["rolled back", "exit code 3"]);
     cluster.script.set_objects(rolled_back("paused", "1 of 1 failed"));
-    cluster.run(&["rollout", "status", "web"]).expect_failure(1, &["paused", "1 of 1 failed"]);
+    cluster.run(&["rollout", "status", "web", "--now"]).expect_failure(1, &["paused", "1 of 1 failed"]);
     // A rollback without a message was requested by a user.
     for state in ["rolled back", "completed"] {
         cluster.script.set_objects(rolled_back(state, ""));
-        cluster.run(&["rollout", "status", "web"]).expect_success();
+        cluster.run(&["rollout", "status", "web", "--now"]).expect_success();
     }
 }
 

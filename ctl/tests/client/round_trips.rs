@@ -52,7 +52,9 @@ fn apply_repeats_no_list_and_reuses_its_connections_to_a_registry() {
     cluster.write("stack.yaml", &format!("name: shop\nservices:\n{}", Vec::from_iter(services).concat()));
     cluster.script.set_objects(vec![service("shop/s0", 1, 1)]);
     *cluster.script.plan.lock().unwrap() = plan(1, "shop/s1");
-    cluster.run(&["apply", "--yes", "--detach", "-f", "stack.yaml"]).expect_success();
+    cluster
+        .run(&["apply", "--yes", "--detach", "--resolve-image", "changed", "-f", "stack.yaml"])
+        .expect_success();
 
     let spec = cluster.script.applied.lock().unwrap()[0].spec.clone().unwrap();
     let containers = spec.services.into_values().filter_map(|service| service.template?.container);
