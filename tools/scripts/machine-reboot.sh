@@ -269,6 +269,7 @@ test_continuation() {
     run_on "${order[1]}" rm /root/broken
     reboot_machines 0 "${command[@]}"
     expect "${order[0]} is done already"
+    reject "cannot move"
     equals "a repetition continues, and reboots only where that is needed" "$(count_runs "${order[@]}") ${rebooted[*]}" "1 2 1 ${order[1]}"
     equals "one node is not active" "$(list_availabilities)" "active active cordoned"
     check "it is the cordoned one" sh -c 'wharf get nodes "$1" -o json | grep "\"availability\": \"cordoned\""' sh "$cordoned"

@@ -87,7 +87,10 @@ fn save_through_sftp(cluster: &Cluster, console: &Console<'_>) {
             "repeated=a long password for the test",
         ],
     );
-    assert!(answer.contains("The repository works") || answer.contains("This takes longer"), "{answer}");
+    assert!(
+        answer.contains("The repository works") || answer.contains("the cluster keeps trying"),
+        "{answer}"
+    );
     let count_backups =
         || fs::read_dir(format!("{served}/backups/state/snapshots")).map_or(0, Iterator::count);
     wait_until("the server has a backup", 120, count_backups, |count| *count > 0);

@@ -69,9 +69,9 @@ pub(super) async fn print_plan(
             "this is the effect of each drain by itself; a task that moves to a later machine moves again",
         )?;
     }
-    if let Some(node) = members.nodes.iter().find(|node| find_former_availability(node).is_some()) {
+    if let Some(node) = find_returning_node(members) {
         print_sentence(&format!(
-            "{} is still drained, so fewer tasks may be away than this says",
+            "{} is still drained, so this plan cannot tell whether other machines' tasks will find a node",
             node.name
         ))?;
     }
@@ -79,6 +79,11 @@ pub(super) async fn print_plan(
         print_line("at the end: spread the replicas again")?;
     }
     Ok(())
+}
+
+/// Returns the node that an unfinished reboot has drained, and that accepts tasks again after its turn.
+fn find_returning_node(members: &Members) -> Option<&Node> {
+    members.nodes.iter().find(|node| find_former_availability(node) == Some(Availability::Active))
 }
 
 fn list_steps(
@@ -109,6 +114,8 @@ fn list_steps(
 /// Returns a line for each service or task that is away during the turn of a node, with the reason.
 async fn list_absences(client: &Client, members: &Members, node: &Node) -> Result<Vec<String>> {
     let services = workload::list_services(client, node).await?;
+    // The cluster plans with the nodes that accept tasks now.
+    let gains_node = find_returning_node(members).is_some_and(|returning| returning.id != node.id);
     if !is_drain_useful(members, node) {
         let describe = |name: &str| format!("{name} is away during the reboot: no other node accepts tasks");
         return Ok(services.iter().map(|service| describe(&service.name)).collect());
@@ -118,6 +125,7 @@ async fn list_absences(client: &Client, members: &Members, node: &Node) -> Resul
     let text = DrainText { node: &node.name, live: false, moves_first: false };
     let outages = plan.outages.iter().map(|outage| text.describe_outage(outage));
     let tasks = plan.tasks.iter().filter(|task| !task.stopped).filter_map(|task| match &task.fate {
+        Some(Fate::Stranded(_)) if gains_node => None,
         Some(Fate::Stranded(reason)) => Some(format!("{} is away, and cannot move: {reason}", task.name)),
         Some(Fate::Stays(_)) => {
             Some(format!("{} stops with the machine: standalone containers do not move", task.name))
