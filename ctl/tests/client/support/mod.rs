@@ -1,6 +1,7 @@
 //! Test support: clusters with fake controllers, and execution of `wharf`.
 
 mod cluster;
+mod lists;
 mod objects;
 mod problems;
 mod run;
