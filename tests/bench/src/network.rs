@@ -92,8 +92,7 @@ pub fn measure(args: &NetworkArgs, dir: &Path, report: &mut Report) -> anyhow::R
     println!("congestion control: {}", control.trim());
     eprintln!("starting the nodes and their containers");
     let cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::realistic() });
-    // Plain paths are compared with plain ones. The network `secret` still does, as all networks do by
-    // default.
+    // Plain paths are compared with plain ones. Only the network `secret` stays encrypted.
     cluster.run_line("network pool --private 10.88.0.0/24");
     let tag = "1";
     let (image, root) = import_program(&cluster, "traffic", tag);
