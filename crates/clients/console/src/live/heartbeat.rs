@@ -6,7 +6,7 @@ use std::time::Duration;
 use maud::PreEscaped;
 use tokio::time::{sleep, timeout};
 use tonic::Code;
-use wharf_proto::v1::Kind;
+use wharf_proto::v1::{Kind, Registry};
 
 use super::Output;
 use crate::api::{Visitor, list_request};
@@ -31,8 +31,7 @@ pub(super) async fn send_beats(visitor: &Visitor, mut output: Output) {
 
 /// Reads the shortest list, because a majority has to confirm each read. Returns the result's code.
 async fn confirm_quorum(visitor: &Visitor) -> Code {
-    let mut api = visitor.api();
-    match timeout(READ_TIMEOUT, api.get(list_request(Kind::Registry))).await {
+    match timeout(READ_TIMEOUT, visitor.get::<Registry>(list_request(Kind::Registry))).await {
         Ok(Ok(_)) => Code::Ok,
         Ok(Err(status)) => status.code(),
         Err(_) => Code::Unavailable,
