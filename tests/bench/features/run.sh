@@ -120,6 +120,8 @@ prepare_clients() {
     mkdir -p .docker
     jq -n '{cliPluginsExtraDirs: $ARGS.positional}' --args "$TOOLS/newest-docker-clients/cli-plugins" \
         "$TOOLS/current-dockerd/usr/libexec/docker/cli-plugins" >.docker/config.json
+    # Docker's API keeps its images in the default registry.
+    wharf registry set "$REGISTRY" --cache --default
     wharf context docker --as docker
     docker context create dockerd --docker "host=tcp://$PEER:2376,ca=$HOME/peer.pem,cert=$HOME/peer.pem,key=$HOME/peer.key"
     tar -C rootfs -c . | docker import - "$IMAGE"
