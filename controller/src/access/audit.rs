@@ -19,7 +19,7 @@ pub(crate) use commit::{commit_before_stop, commit_queued};
 pub(crate) use interactions::{describe_interaction, describe_node_images, describe_volume_job};
 pub(crate) use queue::AuditQueue;
 
-use std::net::IpAddr;
+use std::{net::IpAddr, time::Duration};
 use wharf_units::text::escape_value;
 
 use tonic::{Code, Status, metadata::MetadataValue};
@@ -29,7 +29,7 @@ use crate::{
     core::Core,
 };
 use wharf_identity::{Identity, Role};
-use wharf_model::{AuditEntry, AuditResult, MAX_DETAIL_BYTES};
+use wharf_model::{AuditEntry, AuditResult, MAX_DETAIL_BYTES, ids::Timestamp};
 use wharf_replicated::{command::Command, state::State};
 
 /// Size at which the user's name in an entry is truncated. The entry of a refused request has this limit for
@@ -39,6 +39,13 @@ const MAX_NAME_BYTES: usize = 256;
 /// space or save data. Their entries are queued.
 const EMERGENCY_ACTIONS: [&str; 5] =
     ["cluster.backup", "controller.transfer-leadership", "image.prune", "task.kill", "task.stop"];
+/// Action of a connection of `wharf port-forward`.
+const FORWARD_ACTION: &str = "task.port-forward";
+/// Time for which the entry of a forwarded connection also stands for equal ones. A commit would take longer
+/// than the rest of a new connection.
+const FORWARD_ENTRY_TIME: Duration = Duration::from_secs(60);
+/// Number of the newest entries among which such an entry is searched.
+const MAX_SEARCHED_ENTRIES: usize = 256;
 /// Header that marks a refusal which its handler has already recorded. The gate records unmarked refusals,
 /// but knows only their gRPC method.
 const RECORDED_HEADER: &str = "wharf-audited";
@@ -112,12 +119,23 @@ async fn record(core: &Core, entry: AuditEntry) -> Result<(), Status> {
     })
 }
 
-/// Commits the entry of an action that is about to begin.
+/// Returns whether the log has a recent entry that equals `entry`.
+fn has_recent_entry(state: &State, entry: &AuditEntry, now: Timestamp) -> bool {
+    let mut newest = state.audit_records_after(0).rev().take(MAX_SEARCHED_ENTRIES);
+    newest.any(|record| record.at > now.minus(FORWARD_ENTRY_TIME) && record.entry == *entry)
+}
+
+/// Commits the entry of an action that is about to begin. Equal forwarded connections share an entry.
 ///
 /// # Errors
 /// When the action must not begin without its entry.
 pub(crate) async fn record_allowed(core: &Core, entry: AuditEntry) -> Result<(), Status> {
     let entry = AuditEntry { result: AuditResult::Allowed, ..entry };
+    if entry.action == FORWARD_ACTION
+        && has_recent_entry(&core.published.state(), &entry, core.proposer.now())
+    {
+        return Ok(());
+    }
     match record(core, entry.clone()).await {
         Err(status)
             if status.code() == Code::ResourceExhausted && EMERGENCY_ACTIONS.contains(&&*entry.action) =>

@@ -82,6 +82,9 @@ fn check_shares(cluster: &Cluster, image: &str) {
             streams.push(stream);
         }
     }
+    // Equal connections share an entry, but the admin's entry for this port does not stand for them.
+    let entries = cluster.run_line("audit --user ann --tail 1000").matches("task.port-forward").count();
+    assert!((1..32).contains(&entries), "{entries} entries");
     let (has_run, errors) = exec(&ann);
     assert!(!has_run && errors.contains("your account holds 192"), "{errors}");
     let job =

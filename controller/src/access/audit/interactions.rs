@@ -1,6 +1,6 @@
 //! Describes interactions with containers, volumes and nodes for the audit log.
 
-use super::describe;
+use super::{FORWARD_ACTION, describe};
 use wharf_model::{AuditEntry, ids::TaskId};
 use wharf_proto::v1::{
     Interaction, NodeImagesRequest, VolumeJobRequest, image_action, interaction::What, node_images_request,
@@ -43,7 +43,7 @@ pub(crate) fn describe_interaction(
             };
             return Some(entry_for_volume(state, action, &interaction.target).with_detail(path(copied)));
         }
-        What::Connect(connection) => ("task.port-forward", format!("port {}", connection.port)),
+        What::Connect(connection) => (FORWARD_ACTION, format!("port {}", connection.port)),
         What::Export(_) => ("task.export", String::new()),
         What::Commit(commit) => ("task.commit", commit.name.clone()),
         What::Start(_) => ("task.start", String::new()),
