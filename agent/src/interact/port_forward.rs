@@ -15,7 +15,7 @@ use tonic::Code;
 use wharf_proto::interact::FRAME_DATA_SIZE;
 use wharf_proto::v1::server_frame::Frame;
 use wharf_proto::v1::{EndOfOutput, Ended, PortConnection, Refusal, client_frame};
-use wharf_runtime::api::RuntimeError;
+use wharf_runtime::api::{RuntimeError, Status as ContainerStatus};
 
 use super::frames::{ClientFrames, FrameSender, take_chunk};
 use super::{InteractionResult, TaskHandle, invalid_request, refusal};
@@ -82,9 +82,14 @@ async fn connect(task: &TaskHandle<'_>, port: u16) -> Result<TcpStream, Refusal>
 
 /// Opens the network namespace of the task's main process.
 pub(super) async fn open_namespace(task: &TaskHandle<'_>) -> Result<File, Refusal> {
+    let refuse_stopped = || task.to_refusal(RuntimeError::NotRunning(task.container_id.clone()));
     let read_pid = || async {
-        let container = task.worker.runtime().inspect(&task.container_id).await;
-        container.map(|container| container.pid).map_err(|error| task.to_refusal(error))
+        let status = task.worker.runtime().status(&task.container_id).await;
+        match status {
+            Ok(ContainerStatus::Running(started)) => Ok(started.pid),
+            Ok(ContainerStatus::Exited(_) | ContainerStatus::Failed(_)) => Err(refuse_stopped()),
+            Err(error) => Err(task.to_refusal(error)),
+        }
     };
     let pid = read_pid().await?;
     let namespace = File::open(format!("/proc/{pid}/ns/net"));
@@ -93,7 +98,7 @@ pub(super) async fn open_namespace(task: &TaskHandle<'_>) -> Result<File, Refusa
     let is_same_process = read_pid().await? == pid;
     match namespace {
         Ok(namespace) if is_same_process => Ok(namespace),
-        _ => Err(task.to_refusal(RuntimeError::NotRunning(task.container_id.clone()))),
+        _ => Err(refuse_stopped()),
     }
 }
 
