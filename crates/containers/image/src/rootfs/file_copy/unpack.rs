@@ -275,10 +275,14 @@ impl Unpacker<'_> {
             Removal::Mounted => openat(&target.parent, &*target.file_name, flags, Mode::empty()),
         };
         let file = File::from(file.map_err(|e| target.system_error(e))?);
-        if file_type(&fstat(&file).map_err(|e| target.system_error(e))?) != FileType::RegularFile {
+        let stat = fstat(&file).map_err(|e| target.system_error(e))?;
+        if file_type(&stat) != FileType::RegularFile {
             return Err(target.error("the existing file is not a regular file"));
         }
-        ftruncate(&file, 0).map_err(|e| target.system_error(e))?;
+        // After any truncation to 0, closing the file makes ext4 allocate and submit all its blocks.
+        if stat.st_size > 0 {
+            ftruncate(&file, 0).map_err(|e| target.system_error(e))?;
+        }
         let mut buffer = std::mem::take(&mut self.buffer);
         let mut written_until = 0;
         let copied = archive.copy_data(&target.entry.segments, &mut buffer, |offset, bytes| {
