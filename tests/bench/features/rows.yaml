@@ -95,6 +95,7 @@
     write_box 'stop_signal: SIGKILL, command: [httpd, -f, -h, /data], ports: ["$PORT:80"], '"deploy: {$UNWATCHED}"
     for_each_way up
     for_each_way inside "dd if=/dev/zero of=/data/file bs=1000000 count=$MB; touch /data/empty"
+    for_each_way inside "dd if=/dev/urandom of=/data/random bs=1000000 count=$MB iflag=fullblock"
     head -c ${MB}MB /dev/urandom >file
     sync
   background: &forward exec wharf port-forward $BOX 7000:80
@@ -115,6 +116,11 @@
       after: has_bytes ${MB}000000 <copy; rm copy
       wharf: wharf cp $BOX:/data/file copy
       docker: docker cp $BOX:/data/file copy
+    # Over TCP, dockerd sends this direction with gzip, so the zeros of the previous row hardly use its line.
+    - name: cp out, random data
+      after: has_bytes ${MB}000000 <copy; rm copy
+      wharf: wharf cp $BOX:/data/random copy
+      docker: docker cp $BOX:/data/random copy
     - name: port-forward
       before: wait_for download 127.0.0.1:7000/empty
       output: has_bytes ${MB}000000
