@@ -75,6 +75,9 @@ pub struct RegistryOptions {
     pub write_timeout: Duration,
     /// Maximum number of attempts for a request, if the failures are transient.
     pub attempts: u32,
+    /// True if HTTP/2 is offered, so that parallel requests need no further connections. That suits many
+    /// small requests. Layers arrive sooner on connections of their own.
+    pub offers_http2: bool,
 }
 
 impl Default for RegistryOptions {
@@ -90,6 +93,7 @@ impl Default for RegistryOptions {
             // buffer.
             write_timeout: Duration::from_secs(120),
             attempts: 4,
+            offers_http2: false,
         }
     }
 }

@@ -92,10 +92,12 @@ pub struct RegistryConnection {
     pub credentials: Option<Credentials>,
 }
 
-/// Returns the client for registries that all requests of a command share.
+/// Returns the client for registries that all requests of a command share, except those for layers.
 pub(crate) fn share_client(client: &Client) -> RegistryClient {
-    let create = || RegistryClient::new(registry_options(Some(client), /* plain_http */ None));
-    client.share_registry_client(create)
+    client.share_registry_client(|| {
+        let options = registry_options(Some(client), /* plain_http */ None);
+        RegistryClient::new(RegistryOptions { offers_http2: true, ..options })
+    })
 }
 
 /// Begins to connect to the context's registry in the background. That takes three round trips, in which the

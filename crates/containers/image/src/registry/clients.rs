@@ -32,7 +32,10 @@ pub(super) fn build_clients(
     if let Some(identity) = &options.identity {
         certificate.initialize(identity)?;
     }
-    let tls = tls::build_client_config(&options.extra_roots, certificate, sends_certificate)?;
+    let mut tls = tls::build_client_config(&options.extra_roots, certificate, sends_certificate)?;
+    if options.offers_http2 {
+        tls.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    }
     let default = create_client_builder(options, tls.clone())
         .dns_resolver(names.clone())
         .read_timeout(options.read_timeout);

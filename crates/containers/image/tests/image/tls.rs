@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use axum::http::Version;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::crypto::ring::default_provider;
@@ -80,7 +81,8 @@ async fn start_tls_proxy(backend: SocketAddr, authority: &Authority, clients: Cl
         }
     };
     let key = PrivateKeyDer::try_from(key.serialize_der()).unwrap();
-    let config = config.with_single_cert(vec![certificate.der().clone()], key).unwrap();
+    let mut config = config.with_single_cert(vec![certificate.der().clone()], key).unwrap();
+    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     let acceptor = TlsAcceptor::from(Arc::new(config));
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -133,6 +135,23 @@ async fn requires_a_trusted_ca() {
     let bad = b"-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n".to_vec();
     let error = pull(port, vec![bad], None).await.unwrap_err();
     assert!(matches!(error, PullError::Registry(RegistryError::Setup(_))), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn speaks_http2_only_on_request() {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let ca = Authority::new("one");
+    let port = start_tls_proxy(listener.local_addr().unwrap(), &ca, ClientCertificates::None).await;
+    let app: axum::Router = axum::Router::new().fallback(|version: Version| async move {
+        if version == Version::HTTP_2 { r#"{"repositories":["two"]}"# } else { r#"{"repositories":["one"]}"# }
+    });
+    tokio::spawn(async move { axum::serve(listener, app).await.unwrap() });
+    let host = format!("127.0.0.1:{port}");
+    for (offers_http2, version) in [(false, "one"), (true, "two")] {
+        let options =
+            RegistryOptions { extra_roots: vec![ca.pem()], offers_http2, ..RegistryOptions::default() };
+        assert_eq!(RegistryClient::new(options).list_repositories(&host, None).await.unwrap(), [version]);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
