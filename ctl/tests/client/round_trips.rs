@@ -62,8 +62,8 @@ fn apply_repeats_no_list_and_reuses_its_connections_to_a_registry() {
     let connections = connections.load(Ordering::SeqCst);
     assert!(connections < IMAGES * 3 / 4, "{connections} connections");
     assert_eq!(count_lists(&cluster, Kind::Registry), 1);
-    // For the images, beside the plan, and before the change.
-    assert_eq!(count_lists(&cluster, Kind::Service), 3);
+    // For the images, and beside the plan.
+    assert_eq!(count_lists(&cluster, Kind::Service), 2);
 }
 
 #[test]

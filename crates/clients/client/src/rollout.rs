@@ -86,7 +86,7 @@ fn request_verdicts(stack: &str) -> GetRequest {
 }
 
 /// State of stacks before a change, to ignore earlier rollouts and failures.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct StateBeforeChange {
     releases: EarlierReleases,
     /// Time at which the last rollout of each service entered its state. A rollout that later has the same

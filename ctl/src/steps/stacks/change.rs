@@ -22,7 +22,10 @@ use wharf_client::{
     selection::add_dependencies,
 };
 use wharf_model::{PullPolicy, keywords::Keyword};
-use wharf_proto::v1::{PlanStackResponse, PlannedNote, Service, Task};
+use wharf_proto::{
+    plans::has_changes,
+    v1::{PlanStackResponse, PlannedNote, Service, Task},
+};
 
 /// Choices about images that `wharf apply` has no options for.
 #[derive(Default)]
@@ -48,8 +51,8 @@ pub(crate) struct Change<'a> {
     registries: Registries,
     /// Images that the services have in the cluster.
     current: CurrentImages,
-    /// Services that the stack had at the time of the last plan.
-    present: Vec<Service>,
+    /// State of the stack at the time of the last plan.
+    present: StateBeforeChange,
 }
 
 /// Change that the cluster has accepted.
@@ -73,7 +76,7 @@ impl<'a> Change<'a> {
             notes: Vec::new(),
             registries,
             current,
-            present: Vec::new(),
+            present: StateBeforeChange::default(),
         })
     }
 
@@ -187,9 +190,10 @@ impl<'a> Change<'a> {
         let args = self.args;
         self.stack.spec.skips_point = args.no_restore_point;
         let intent = plan::add_choices(self.stack.intent.clone(), args.resolve_image, args.build);
+        let stacks = [self.stack.spec.name.as_str()];
         let (planned, present) = tokio::join!(
             directories::plan_in_place(self.client, &self.stack.spec, &intent, args.show_values),
-            follow::list_stack_services(self.client, &self.stack.spec.name)
+            follow::record_state(self.client, &stacks)
         );
         let mut planned = planned?;
         self.present = present?;
@@ -236,8 +240,14 @@ impl<'a> Change<'a> {
         directories::upload_data(client, &mut spec, &plan.uploads, yes).await?;
         let names = Vec::from_iter(spec.services.keys().map(|name| format!("{stack}/{name}")));
         let scope = if self.left_out.is_empty() { Scope::for_stack(&spec) } else { Scope::Services(names) };
-        // Record the state before the change, so that the wait ignores earlier failures.
-        let mut before = follow::record_state(client, &[stack]).await?;
+        // The wait ignores the failures in the state before the change. A question or an upload can take any
+        // time, so the state of the plan is too old then.
+        let follows_plan_at_once = plan.uploads.is_empty() && (yes || !has_changes(&plan));
+        let mut before = if follows_plan_at_once {
+            self.present.clone()
+        } else {
+            follow::record_state(client, &[stack]).await?
+        };
         let restarted = plan::list_restarts(&before.services, &self.stack.spec, &plan, needs_restart);
         let (early, late): (Vec<_>, Vec<_>) =
             restarted.into_iter().partition(|name| self.must_restart_first(name, &plan));
@@ -281,7 +291,7 @@ impl<'a> Change<'a> {
     ) -> Result<()> {
         let mut shown = plan.clone();
         shown.has_unshown_loss &= !self.args.accept_loss;
-        plan::add_restarts(&self.present, &self.stack.spec, &mut shown, needs_restart);
+        plan::add_restarts(&self.present.services, &self.stack.spec, &mut shown, needs_restart);
         plan::print_plan(&self.stack.spec.name, &shown)?;
         if !self.args.build {
             plan::mention_unbuilt_code(&shown, &self.stack.project);

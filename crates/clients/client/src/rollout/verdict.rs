@@ -10,7 +10,7 @@ use wharf_proto::{
 };
 
 /// Releases that existed before a change, and whether each was still open.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct EarlierReleases(BTreeMap<(String, u64, u64), bool>);
 
 impl EarlierReleases {
