@@ -12,6 +12,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::{hkdf, hmac};
@@ -32,6 +33,8 @@ const FORMAT: u8 = 1;
 pub struct VaultKey {
     secret: [u8; KEY_LENGTH],
     id: String,
+    /// Key of [`VaultKey::digest`]. Deriving it takes several times as long as the digest of a short value.
+    digest_key: Arc<hmac::Key>,
 }
 
 /// Omits the secret.
@@ -88,7 +91,7 @@ impl VaultKey {
     fn new(secret: [u8; KEY_LENGTH]) -> Self {
         // The id is the first 8 bytes of an HMAC with a derived key, so it reveals nothing about the secret.
         let id = hex::encode(&hmac::sign(&derive_hmac_key(&secret, b"id"), b"").as_ref()[..8]);
-        VaultKey { secret, id }
+        VaultKey { secret, id, digest_key: Arc::new(derive_hmac_key(&secret, b"digest")) }
     }
 
     /// Returns an identifier that reveals nothing about the key.
@@ -166,7 +169,7 @@ impl VaultKey {
     /// Returns an identifier of a value. It is equal for equal values in the same context and reveals nothing
     /// without the key.
     pub fn digest(&self, context: &str, plain: &[u8]) -> String {
-        let mut content = hmac::Context::with_key(&derive_hmac_key(&self.secret, b"digest"));
+        let mut content = hmac::Context::with_key(&self.digest_key);
         // The length marks where the context ends, so that ("ab", "c") and ("a", "bc") get different digests.
         content.update(&(context.len() as u64).to_be_bytes());
         content.update(context.as_bytes());
