@@ -1,16 +1,19 @@
 //! Lists the settings of a service for users, under their names in a Compose file.
 
 use crate::diff::{Notation, Setting, collect_settings, split_map_entry};
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::LazyLock};
 use wharf_model::{HealthTest, ServiceSpec};
 use wharf_units::text::{escape_value, quote_value, quote_word};
+
+/// Settings of the default spec. Collecting them costs as much as collecting those of a service.
+static DEFAULTS: LazyLock<BTreeMap<String, Setting>> =
+    LazyLock::new(|| collect_settings("", &ServiceSpec::default(), Notation::Plain));
 
 /// Returns the values of all settings that differ from their defaults, by the name of the setting.
 #[must_use]
 pub fn list_settings(spec: &ServiceSpec) -> BTreeMap<String, Vec<String>> {
     // Without a stack, volumes, networks and secrets keep their full names, which other commands need.
     let mut settings = collect_settings("", spec, Notation::Plain);
-    let defaults = collect_settings("", &ServiceSpec::default(), Notation::Plain);
     let container = &spec.template.container;
     for (name, words) in [("command", &container.command), ("entrypoint", &container.entrypoint)] {
         if let Some(words) = words {
@@ -25,7 +28,7 @@ pub fn list_settings(spec: &ServiceSpec) -> BTreeMap<String, Vec<String>> {
     }
     let mut listed: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for (name, setting) in settings {
-        let default = defaults.get(&name);
+        let default = DEFAULTS.get(&name);
         if default == Some(&setting) {
             continue;
         }
