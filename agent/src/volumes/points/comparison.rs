@@ -1,6 +1,7 @@
 //! Compares the live directory with a point, and finds the sources of the files that differ.
 
 use std::collections::{HashMap, HashSet};
+use std::fs::Metadata;
 use std::io;
 
 use tokio_util::sync::CancellationToken;
@@ -73,9 +74,27 @@ pub(super) fn open_intact(
     let is_intact = if content.is_link {
         known.has_content(&file, content, cancelled)?
     } else {
-        file.metadata().is_file() && file.metadata().len() == content.size
+        is_whole_copy(file.metadata(), content)
     };
     Ok(is_intact.then_some(file))
+}
+
+/// Returns the metadata of the file that [`open_intact`] would return. A copy costs one `statx`.
+pub(super) fn find_intact(
+    store: &Store,
+    content: &Content,
+    known: &mut Known,
+    cancelled: &CancellationToken,
+) -> io::Result<Option<Metadata>> {
+    if content.is_link {
+        return Ok(open_intact(store, content, known, cancelled)?.map(|link| link.metadata().clone()));
+    }
+    let found = if_exists(store.locate_file(content.file).symlink_metadata())?;
+    Ok(found.filter(|file| is_whole_copy(file, content)))
+}
+
+fn is_whole_copy(file: &Metadata, content: &Content) -> bool {
+    file.is_file() && file.len() == content.size
 }
 
 /// Returns the entries with data that the live directory lacks, and their contents.

@@ -127,12 +127,18 @@ impl Manifest {
     }
 
     pub(super) fn read(path: &Path) -> io::Result<Self> {
-        let mut data = Bytes::from(fs::read(path)?);
-        let header = Header::decode_length_delimited(&mut data).map_err(|_| describe_damage(path))?;
-        let entries = (0..header.entries)
-            .map(|_| Entry::decode_length_delimited(&mut data).map_err(|_| describe_damage(path)))
-            .collect::<io::Result<_>>()?;
+        let mut entries = Vec::new();
+        let header = decode(path, &mut |entry| entries.push(entry))?;
         Ok(Manifest { header, entries })
+    }
+
+    /// Returns the numbers of the files of the contents that `is_chosen` accepts. Keeps no entry in memory.
+    pub(super) fn read_numbers(path: &Path, is_chosen: fn(&Content) -> bool) -> io::Result<Vec<u64>> {
+        let mut numbers = Vec::new();
+        decode(path, &mut |entry| {
+            numbers.extend(entry.content.filter(is_chosen).map(|content| content.file))
+        })?;
+        Ok(numbers)
     }
 
     pub(super) fn read_header(path: &Path) -> io::Result<Header> {
@@ -148,6 +154,16 @@ impl Manifest {
         }
         write_atomically(path, &data, 0o600, Durability::Full)
     }
+}
+
+/// Calls `visit` for each entry of a stored manifest, and returns its header.
+fn decode(path: &Path, visit: &mut dyn FnMut(Entry)) -> io::Result<Header> {
+    let mut data = Bytes::from(fs::read(path)?);
+    let header = Header::decode_length_delimited(&mut data).map_err(|_| describe_damage(path))?;
+    for _ in 0..header.entries {
+        visit(Entry::decode_length_delimited(&mut data).map_err(|_| describe_damage(path))?);
+    }
+    Ok(header)
 }
 
 fn describe_damage(path: &Path) -> io::Error {

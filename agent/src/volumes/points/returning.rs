@@ -23,7 +23,7 @@ use wharf_proto::v1::StoredPoint;
 use wharf_units::text::quote_word;
 
 use super::PointError;
-use super::comparison::{Found, compare, list_needed, open_intact};
+use super::comparison::{Found, compare, find_intact, list_needed};
 use super::content::{
     Known, copy_file, count_bytes, describe_content, find_reliable_version, is_idle, read_blocks, update_copy,
 };
@@ -181,7 +181,7 @@ impl Return<'_> {
         let mut unmovable = store.list_pinned(self.point)?;
         let mut written_bytes = 0;
         for (entry, content) in list_needed(&point, &staying) {
-            let is_intact = open_intact(store, content, &mut known, &live.cancelled)?.is_some();
+            let is_intact = find_intact(store, content, &mut known, &live.cancelled)?.is_some();
             let was_renamed = going_hashes.contains(&content.hash);
             if !is_intact && !was_renamed {
                 lack.add(entry, content);
@@ -474,15 +474,15 @@ impl Return<'_> {
         let mut lack = Lack::of(point);
         let mut sources = Vec::new();
         for (entry, content) in list_needed(point, &staying) {
-            let mut open = |content: &Content| -> io::Result<_> {
-                let file = open_intact(store, content, &mut known, &live.cancelled)?;
-                Ok(file.map(|file| (content.file, file.metadata().nlink() == 1)))
+            let mut find = |content: &Content| -> io::Result<_> {
+                let file = find_intact(store, content, &mut known, &live.cancelled)?;
+                Ok(file.map(|file| (content.file, file.nlink() == 1)))
             };
-            let mut source = open(content)?.or_else(|| Some((*arriving.get(&content.hash)?, true)));
+            let mut source = find(content)?.or_else(|| Some((*arriving.get(&content.hash)?, true)));
             if source.is_none()
                 && let Some(equal) = spare.get(&content.hash)
             {
-                source = open(equal)?;
+                source = find(equal)?;
             }
             match source {
                 Some((number, has_one_link)) => sources.push((entry, content, number, has_one_link)),
@@ -496,10 +496,11 @@ impl Return<'_> {
         let prefers_moves = rewrite.can_move
             && (is_temporary
                 || make_room(&store.volumes, written_bytes.saturating_sub(freed_bytes)).is_err());
-        let mut unmovable = store.list_pinned(&point.header.summary.name)?;
+        let mut unmovable =
+            if prefers_moves { store.list_pinned(&point.header.summary.name)? } else { HashSet::new() };
         // Of several entries with one source, only the last can take it.
         for (entry, _, number, has_one_link) in sources.into_iter().rev() {
-            let is_moved = unmovable.insert(number) && prefers_moves && has_one_link;
+            let is_moved = prefers_moves && unmovable.insert(number) && has_one_link;
             let path = store.locate_file(number);
             rewrite
                 .sources

@@ -56,6 +56,9 @@ impl Rewrite {
     /// Leaves the files in place that neither the `wanted` point nor the `other` one of the return has, and
     /// the directories around them. A program of the host has created them while the return was running.
     pub(super) fn spare_unknown_files(&mut self, wanted: &[Entry], other: &[Entry]) -> io::Result<()> {
+        if self.going.is_empty() {
+            return Ok(());
+        }
         let wanted: HashSet<&Path> = wanted.iter().map(|entry| to_path(&entry.path)).collect();
         let other: HashSet<&Path> = other.iter().map(|entry| to_path(&entry.path)).collect();
         let going = self.going.iter().map(|path| to_path(path));
@@ -127,7 +130,7 @@ impl Rewrite {
             if !matches!(source, Some(Source::Move(file)) if move_in(file).is_ok()) {
                 send(replica, path, Update::Create(file_type.clone()), cancelled)?;
                 if let Some(Source::Move(file) | Source::Copy(file)) = source {
-                    fill(replica, path, &File::open(file)?, cancelled)?;
+                    fill(replica, path, &open_source(file)?, cancelled)?;
                 }
             }
         }
@@ -168,6 +171,12 @@ impl Rewrite {
         }
         store.sync_all()
     }
+}
+
+/// Opens a file of the store. A new access time would make the disk write its inode, too.
+fn open_source(path: &Path) -> io::Result<File> {
+    // An agent without root may use the flag only for its own files.
+    File::options().read(true).custom_flags(libc::O_NOATIME).open(path).or_else(|_| File::open(path))
 }
 
 /// Shares files among several threads, because the processor limits the creation of small ones.

@@ -267,9 +267,9 @@ impl Store {
             // Only the return of a release may cost a point, and only that of a finished release.
             if Role::of(point).is_some() || Role::of(&name).is_some() || self.is_marked(&name) {
                 // A damaged point must not prevent the return of another one.
-                let Ok(other) = self.read(&name) else { continue };
-                let unsaved = other.contents().filter(|content| content.backup_path.is_empty());
-                pinned.extend(unsaved.map(|content| content.file));
+                let Ok(path) = self.locate(&name, POINT_SUFFIX) else { continue };
+                let unsaved = Manifest::read_numbers(&path, |content| content.backup_path.is_empty());
+                pinned.extend(unsaved.unwrap_or_default());
             }
         }
         Ok(pinned)
@@ -347,7 +347,7 @@ impl Store {
         let mut numbers: HashSet<u64> = used.keys().copied().collect();
         let manifests = self.list_manifests()?;
         for path in &manifests {
-            numbers.extend(Manifest::read(path)?.contents().map(|content| content.file));
+            numbers.extend(Manifest::read_numbers(path, |_| true)?);
         }
         for number in self.list_numbers()?.difference(&numbers) {
             if_exists(fs::remove_file(self.locate_file(*number)))?;

@@ -1,5 +1,8 @@
 //! Points of so many small files that a second thread writes their copies, also in a return.
 
+use std::fs::{File, FileTimes};
+use std::time::UNIX_EPOCH;
+
 use super::faults::{Fault, inject};
 use super::{Disk, Node};
 
@@ -28,6 +31,21 @@ fn a_later_round_updates_the_copies_of_small_files() {
     node.run("rm -r pages");
     node.return_to("r1", "r2");
     assert_eq!(node.describe(), earlier);
+}
+
+#[test]
+fn a_return_does_not_write_to_the_inodes_of_the_copies() {
+    let node = create_node();
+    node.take("r1");
+    let store = node.store();
+    let copies =
+        Vec::from_iter(store.list_numbers().unwrap().into_iter().map(|number| store.locate_file(number)));
+    for copy in &copies {
+        File::open(copy).unwrap().set_times(FileTimes::new().set_accessed(UNIX_EPOCH)).unwrap();
+    }
+    node.run("rm -r pages");
+    node.return_to("r1", "r2");
+    assert!(copies.iter().all(|copy| copy.metadata().unwrap().accessed().unwrap() == UNIX_EPOCH));
 }
 
 #[test]
