@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::thread;
 
+use rustix::buffer::spare_capacity;
 use rustix::fs::{SeekFrom, seek};
-use rustix::io::Errno;
+use rustix::io::{Errno, pread};
 use tokio_util::sync::CancellationToken;
 
 /// Smallest size of a block. Databases change pages of about this size.
@@ -80,16 +80,17 @@ impl BlockReader<'_> {
         if self.cancelled.is_cancelled() {
             return Err(io::Error::other("the copy was cancelled"));
         }
-        let mut block = vec![0; usize::try_from(self.find_length(offset)).map_err(io::Error::other)?];
-        let mut filled = 0;
-        while filled < block.len() {
-            match self.file.read_at(&mut block[filled..], offset + filled as u64) {
+        let length = usize::try_from(self.find_length(offset)).map_err(io::Error::other)?;
+        let mut block: Vec<u8> = Vec::with_capacity(length);
+        while block.len() < length {
+            let position = offset + block.len() as u64;
+            match pread(self.file, spare_capacity(&mut block), position) {
                 Ok(0) => break,
-                Ok(count) => filled += count,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(error),
+                Ok(_) | Err(Errno::INTR) => {}
+                Err(error) => return Err(error.into()),
             }
         }
+        block.resize(length, 0);
         Ok(block)
     }
 

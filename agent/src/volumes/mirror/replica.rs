@@ -9,7 +9,7 @@ use std::cell::RefCell;
 use std::collections::HashMap;
 use std::ffi::OsStr;
 use std::fs::{self, DirBuilder, File, Permissions};
-use std::io;
+use std::io::{self, IoSlice};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, PermissionsExt, fchown, lchown, symlink};
@@ -21,7 +21,7 @@ use rustix::fs::{
     fallocate, flistxattr, futimens, ioctl_ficlone, ioctl_getflags, ioctl_setflags, mknodat, openat, openat2,
     utimensat,
 };
-use rustix::io::Errno;
+use rustix::io::{Errno, pwritev};
 use tonic::codegen::Bytes;
 use wharf_image::rootfs::file_copy::FileHandle;
 use wharf_proto::v1::file_update::Update;
@@ -46,7 +46,7 @@ pub(crate) struct Replica {
     open_directory: RefCell<Option<(PathBuf, Arc<OwnedFd>)>>,
     /// False once the file system has said that it has no reflinks of the originals.
     may_clone: bool,
-    /// Memory for the blocks that are being written.
+    /// Memory for the blocks that are read back.
     buffer: Vec<u8>,
 }
 
@@ -264,12 +264,9 @@ impl Replica {
     fn write_blocks(&mut self, path: &Bytes, blocks: &[&FileBlock]) -> io::Result<()> {
         let Some(first) = blocks.first() else { return Ok(()) };
         let mut buffer = std::mem::take(&mut self.buffer);
-        buffer.clear();
-        for block in blocks {
-            buffer.extend_from_slice(&block.data);
-        }
+        buffer.resize(blocks.iter().map(|block| block.data.len()).sum(), 0);
         let file = self.open(path)?;
-        file.write_all_at(&buffer, first.offset)?;
+        write_adjacent(file, blocks, first.offset)?;
         file.read_exact_at(&mut buffer, first.offset)?;
         let hashes = self.blocks.entry(path.clone()).or_default();
         let mut rest = buffer.as_slice();
@@ -340,6 +337,24 @@ impl UpdateSink for Replica {
         self.may_clone = !matches!(cloned, Err(Errno::OPNOTSUPP | Errno::XDEV | Errno::NOTTY));
         Ok(cloned.is_ok())
     }
+}
+
+/// Writes the data of blocks one after the other, without joining it in memory.
+fn write_adjacent(file: &File, blocks: &[&FileBlock], mut offset: u64) -> io::Result<()> {
+    let mut parts = Vec::from_iter(blocks.iter().map(|block| IoSlice::new(&block.data)));
+    let mut rest = parts.as_mut_slice();
+    while !rest.is_empty() {
+        match pwritev(file, rest, offset) {
+            Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+            Ok(count) => {
+                IoSlice::advance_slices(&mut rest, count);
+                offset += count as u64;
+            }
+            Err(Errno::INTR) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(())
 }
 
 /// Returns the block of an update, unless it is a hole.
