@@ -388,7 +388,7 @@
     up
     ln -s $CLUSTER/a1/volumes/$ID/_data data
     create_files data/files
-  rows:
+  rows: &copies-of-a-volume
     - name: snapshot
       once: true
       before: sync
@@ -412,6 +412,18 @@
       after: diff -r first $CLUSTER/a2/volumes/$ID/_data/files
       wharf: wharf volume move $ID --to a2
       peers: {rsync: 'rsync -a first/ rsync://$PEER/files/$ID; sync'}
+
+- name: unused volumes
+  near: [FILES=20000 KB=2, FILES=1 KB=500000]
+  # The same rows without the wait for a service. That runs only to give the volume its directory.
+  setup: |
+    wharf volume create $ID --node a1
+    write_box "$TASK, volumes: ['$ID:/data'], deploy: {$UNWATCHED}" "volumes: {$ID: {external: true}}"
+    up
+    wharf down --yes $STACK
+    ln -s $CLUSTER/a1/volumes/$ID/_data data
+    create_files data/files
+  rows: *copies-of-a-volume
 
 - name: points
   near: [FILES=10 KB=2, FILES=200 KB=1000]
