@@ -136,7 +136,7 @@ impl Manifest {
     pub(super) fn read_numbers(path: &Path, is_chosen: fn(&Content) -> bool) -> io::Result<Vec<u64>> {
         let mut numbers = Vec::new();
         decode(path, &mut |entry| {
-            numbers.extend(entry.content.filter(is_chosen).map(|content| content.file))
+            numbers.extend(entry.content.filter(is_chosen).map(|content| content.file));
         })?;
         Ok(numbers)
     }
