@@ -268,11 +268,6 @@ fn find_service(services: &[Service], name: &str) -> Result<String> {
     }
 }
 
-/// Returns names in the form by which nodes search their history, which has no slash after a stack.
-pub(crate) fn list_recorded_names(names: &[String]) -> Vec<String> {
-    names.iter().map(|name| name.strip_suffix('/').unwrap_or(name).to_owned()).collect()
-}
-
 /// Returns the error for the name of a stack where a service is required; `None` if `name` is not a stack.
 fn stack_error(services: &[Service], name: &str) -> Option<Failure> {
     let name = name.strip_suffix('/').unwrap_or(name);

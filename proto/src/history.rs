@@ -49,6 +49,26 @@ pub fn list_names<'a>(stack: &'a str, full_name: &'a str) -> [&'a str; 3] {
     [full_name, full_name.split_once('/').map_or(full_name, |(_, name)| name), stack]
 }
 
+/// Returns the stack of a name such as `shop/`, which never means a service or a route.
+fn parse_stack_name(name: &str) -> Option<&str> {
+    name.strip_suffix('/').filter(|stack| !stack.is_empty())
+}
+
+/// Returns whether a name that a user has typed selects a service or route.
+#[must_use]
+pub fn is_selected_by(name: &str, stack: &str, full_name: &str) -> bool {
+    match parse_stack_name(name) {
+        Some(wanted) => wanted == stack,
+        None => list_names(stack, full_name).contains(&name),
+    }
+}
+
+/// Returns the hash that a node lists if it may have something for a name that a user has typed.
+#[must_use]
+pub fn hash_typed_name(name: &str) -> u32 {
+    hash_name(parse_stack_name(name).unwrap_or(name))
+}
+
 /// Returns the names by which users find a replica, such as `["shop/web.3", "web.3"]`.
 #[must_use]
 pub fn list_replica_names(full_name: &str) -> [&str; 2] {

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use wharf_units::to_utc;
 
 use crate::{
-    history::{list_names, list_replica_names},
+    history::{is_selected_by, list_replica_names},
     v1::ReadProxyLogRequest,
 };
 
@@ -45,7 +45,7 @@ impl LoggedRequest {
         let is_replica_or_service = |replica: &&str| {
             replica.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
         };
-        list_names(&self.stack, &route).contains(&name)
+        is_selected_by(name, &self.stack, &route)
             || list_replica_names(&self.task).iter().any(is_replica_or_service)
             || self.task_id == name
     }

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use wharf_proto::history::{DEPLOYMENT, MAX_MARKS, MAX_SERIES, RESTART, list_names, list_replica_names};
+use wharf_proto::history::{DEPLOYMENT, MAX_MARKS, MAX_SERIES, RESTART, is_selected_by, list_replica_names};
 use wharf_proto::v1::{Kind, UsageHistory, UsageMark, UsagePoint, UsageQuery, UsageSeries};
 
 use super::sample::{Sample, Series, Subject, Totals, Value, align};
@@ -118,8 +118,7 @@ fn select_replicas(query: &UsageQuery, subject: &Subject) -> Vec<String> {
 /// Returns whether one of `names` is the subject's full name, its short name or its stack. No names select
 /// all.
 fn is_named(subject: &Subject, names: &[String]) -> bool {
-    names.is_empty()
-        || names.iter().any(|name| list_names(&subject.stack, &subject.name).contains(&name.as_str()))
+    names.is_empty() || names.iter().any(|name| is_selected_by(name, &subject.stack, &subject.name))
 }
 
 /// Returns whether the user of the query may see the subject in a sample that begins at `start`. The

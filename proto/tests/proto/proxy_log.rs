@@ -17,8 +17,10 @@ fn each_filter_and_the_rights_of_the_reader_select_lines() {
         RequestFilter::new(&request).selects(&line)
     };
     let by_name = |name: &str| selects(&|request| request.names = vec![name.to_owned()]);
-    assert!(["shop", "site", "shop/site", "web", "shop/web", "web.12", "7x"].into_iter().all(by_name));
-    assert!(!["blog", "we", "shop/web.1"].into_iter().any(by_name));
+    assert!(
+        ["shop", "shop/", "site", "shop/site", "web", "shop/web", "web.12", "7x"].into_iter().all(by_name)
+    );
+    assert!(!["blog", "site/", "web/", "/", "we", "shop/web.1"].into_iter().any(by_name));
     assert_eq!([2000, 2001].map(|at| selects(&|request| request.since = Some(at))), [true, false]);
     assert_eq!([u64::MAX, 1999].map(|at| selects(&|request| request.until = Some(at))), [true, false]);
     assert_eq!([1500, 1501].map(|time| selects(&|request| request.min_duration = time)), [true, false]);

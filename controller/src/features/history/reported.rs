@@ -26,7 +26,7 @@ use wharf_model::{
 use wharf_proto::{
     history::{
         FAILURE_STREAK, MAX_DIRECTORY_BYTES, MAX_LARGEST_CONTAINERS, MAX_LARGEST_VOLUMES, MAX_RECENT_ROUTES,
-        MAX_STORED_NAMES, OUTCOME_LIFETIME, hash_name,
+        MAX_STORED_NAMES, OUTCOME_LIFETIME, hash_typed_name,
     },
     v1::{ContainerFiles, NodeUse, RecentRoute, RecentUsage, RouteOutcomes, RouteRequests, StoredNames},
 };
@@ -270,7 +270,7 @@ impl Reported {
     /// Returns the nodes that may have measurements or logs with one of these names. Returns all nodes if
     /// `names` is empty.
     pub(super) fn select_nodes(&self, state: &State, names: &[String]) -> Vec<NodeId> {
-        let wanted: BTreeSet<u32> = names.iter().map(|name| hash_name(name)).collect();
+        let wanted: BTreeSet<u32> = names.iter().map(|name| hash_typed_name(name)).collect();
         let mut stored = self.names.lock();
         stored.retain(|node, _| state.node(*node).is_some());
         let has_name = |hashes: &Vec<u32>| wanted.iter().any(|hash| hashes.binary_search(hash).is_ok());
@@ -284,6 +284,7 @@ mod tests {
     use super::*;
     use crate::base::test_commands::execute;
     use wharf_model::NodeDescription;
+    use wharf_proto::history::hash_name;
     use wharf_replicated::command::Command;
 
     #[test]
@@ -346,6 +347,7 @@ mod tests {
             );
         }
         assert_eq!(reported.select_nodes(&state, &["shop".to_owned()]), nodes[1..]);
+        assert_eq!(reported.select_nodes(&state, &["shop/".to_owned()]), nodes[1..]);
         assert_eq!(reported.select_nodes(&state, &[]), nodes);
     }
 }

@@ -33,7 +33,7 @@ pub(super) async fn print_requests(client: &Client, args: ProxyLogs) -> Result<(
         tail: args.tail.unwrap_or(if args.since.is_some() { MAX_LINES } else { DEFAULT_TAIL }),
         node: args.node.unwrap_or_default(),
         only_problems: args.problems,
-        names: crate::names::list_recorded_names(&args.names),
+        names: args.names,
         statuses: args.status,
         min_duration: args.slower_than.map_or(0, |time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX)),
         readable: None,

@@ -73,7 +73,7 @@ pub(super) async fn print_history(client: &Client, args: &Stats) -> Result<()> {
     // 0 points means as many as possible.
     let request = UsageRequest {
         kind: kind.into(),
-        names: crate::names::list_recorded_names(&args.targets),
+        names: args.targets.clone(),
         since,
         until,
         points: 0,
