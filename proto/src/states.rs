@@ -156,6 +156,19 @@ impl v1::Service {
         without_placement(self.template) == Some(earlier)
     }
 
+    /// Returns whether the last rollout only replaces the tasks, so that an undo would change nothing.
+    #[must_use]
+    pub fn is_rollout_restart(&self) -> bool {
+        let find =
+            |version: u64| self.history.iter().find(|entry| entry.version == version)?.template.as_ref();
+        let templates = self.rollout.as_ref().and_then(|rollout| find(rollout.from).zip(find(self.template)));
+        templates.is_some_and(|(earlier, present)| {
+            let (restarted, recreated) = (present.restarted, present.recreated);
+            // Templates can also look equal because their values are hidden from the reader.
+            earlier != present && *present == v1::TaskTemplate { restarted, recreated, ..earlier.clone() }
+        })
+    }
+
     /// Returns the names of a job's parameters: the environment variables that a user sets for each run. The
     /// list is empty for other services.
     #[must_use]

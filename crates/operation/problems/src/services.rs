@@ -213,6 +213,7 @@ fn explain_rollout(service: &Service, mut problem: Problem) -> Problem {
     let Some(rollout) = &service.rollout else { return problem };
     if matches!(rollout.state(), Some(RolloutState::Updating | RolloutState::Paused))
         && !rollout.lacks_earlier_version()
+        && !service.is_rollout_restart()
     {
         problem
             .remedies
@@ -255,6 +256,10 @@ fn find_paused_update(service: &Service, tasks: &[Task]) -> Option<Problem> {
         None => Some(offer_all_logs(&service.name)),
     };
     let mut remedies = Vec::from_iter(log);
+    if service.is_rollout_restart() {
+        remedies
+            .push(offer_restart("Its settings have not changed. Remove the cause, and run:", &service.name));
+    }
     remedies.push(offer_apply("Or correct the Compose file, and run:"));
     let title = format!("The update of {} has stopped", service.name);
     Some(Problem {

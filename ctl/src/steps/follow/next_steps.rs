@@ -42,6 +42,7 @@ pub fn describe_next_steps(
         let is_incomplete = |rollout: &Rollout| {
             matches!(rollout.state(), Some(RolloutState::Updating | RolloutState::Paused))
                 && !rollout.lacks_earlier_version()
+                && !service.is_rollout_restart()
                 && !has_version_failed(service, rollout.from, releases)
                 && !needs_removed_node(service, rollout.from, nodes)
         };
@@ -190,7 +191,9 @@ fn is_retried(service: &Service, task: &Task) -> bool {
     let restart = service.spec.as_ref().and_then(|spec| spec.template.as_ref()?.restart.as_ref());
     // Other rollouts have their own advice.
     let has_no_way_back = service.rollout.as_ref().is_none_or(|rollout| {
-        rollout.state() == Some(RolloutState::Completed) || rollout.lacks_earlier_version()
+        rollout.state() == Some(RolloutState::Completed)
+            || rollout.lacks_earlier_version()
+            || service.is_rollout_restart()
     });
     task.state() == Some(TaskState::Failed)
         && task.template == service.template
@@ -320,6 +323,11 @@ mod tests {
             let history = vec![TemplateVersion { template, created: 1, ..TemplateVersion::default() }];
             assert_eq!(describe(vec![Service { history, ..updated.clone() }]).contains("undo"), is_advised);
         }
+        let history = Vec::from([0, 3].map(|version| {
+            let template = Some(TaskTemplate { restarted: version, ..TaskTemplate::default() });
+            TemplateVersion { version, template, created: 1, ..TemplateVersion::default() }
+        }));
+        assert!(!describe(vec![Service { history, ..updated.clone() }]).contains("undo"), "it was a restart");
         let rolled_back = Service { rollout: rollout("rolled back"), ..updated };
         assert!(!describe(vec![rolled_back]).contains("undo"));
 

@@ -7,7 +7,10 @@ use wharf_problems::{find_ended_server, find_next_deadline, find_service_problem
 use wharf_proto::{
     display::format_running,
     remedies::RemedyKind,
-    v1::{JobRun, Problem, Remedy, Rollout, Schedule, Service, ServiceSpec, Task, service_spec::Mode},
+    v1::{
+        JobRun, Problem, Remedy, Rollout, Schedule, Service, ServiceSpec, Task, TaskTemplate,
+        TemplateVersion, service_spec::Mode,
+    },
 };
 use wharf_replicated::state::{NodeAbsence, Obstacle, State, StrandedVolume};
 use wharf_units::CommandLine;
@@ -338,6 +341,18 @@ fn a_stopped_update_whose_tasks_run_by_now_advises_no_undo() {
         |age| find_service_problem(&service, &[create_task("running", 1, age, 0)], Timestamp(NOW)).unwrap();
     assert!(list_commands(&judge(1000))[0].starts_with("wharf rollout undo"));
     assert_eq!(list_commands(&judge(2 * MINUTE)), ["wharf restart shop/web"]);
+}
+
+#[test]
+fn a_failed_restart_advises_no_undo() {
+    let history = Vec::from([1, 2].map(|version| {
+        let template = Some(TaskTemplate { restarted: version, ..TaskTemplate::default() });
+        TemplateVersion { version, template, ..TemplateVersion::default() }
+    }));
+    let rollout = Some(Rollout { state: "paused".to_owned(), from: 1, to: 2, ..Rollout::default() });
+    let service = Service { template: 2, history, rollout, ..create_service() };
+    let problem = find_service_problem(&service, &[], Timestamp(NOW)).unwrap();
+    assert_eq!(list_commands(&problem)[1..], ["wharf restart shop/web", "wharf apply"]);
 }
 
 #[test]
