@@ -1,7 +1,7 @@
 //! Converts notices: risks for data that are listed beside the problems, but need no attention.
 
-use wharf_model::{DataId, NoticeKind, REBOOT_TOPIC, Volume};
-use wharf_problems::{NO_BACKUP_NOTICE, advise, advise_constant};
+use wharf_model::{DataId, Node, NoticeKind, REBOOT_TOPIC, Volume};
+use wharf_problems::{NO_BACKUP_NOTICE, OPEN_REBOOT_NOTICE, advise, advise_constant};
 use wharf_proto::v1::{Notice, Remedy};
 use wharf_replicated::{
     access::{Action, Rights, find_volume_owner},
@@ -55,14 +55,29 @@ pub fn list_notices(state: &State, rights: &Rights, stack: &str) -> Vec<Notice> 
     let is_whole_cluster = rights.is_admin() && stack.is_empty();
     let of_repository = if is_whole_cluster { find_repository_notice(state) } else { None };
     let of_machines = if is_whole_cluster { find_reboot_notice(state) } else { None };
+    let rebooting = state.nodes().filter(|node| is_whole_cluster && node.is_drained_for_reboot());
     let of_adoptions = if rights.is_admin() { list_adoption_notices(state, stack) } else { Vec::new() };
     list_task_notices(state, rights, stack)
         .into_iter()
         .chain(of_repository)
+        .chain(rebooting.map(|node| describe_open_reboot(node)))
         .chain(of_machines)
         .chain(of_adoptions)
         .chain(of_data)
         .collect()
+}
+
+/// The cluster cannot tell whether the command still runs.
+fn describe_open_reboot(node: &Node) -> Notice {
+    let name = node.name.as_str();
+    let text =
+        "If its command was interrupted, repeat that. Or finish only this machine, which may reboot again:";
+    Notice {
+        kind: OPEN_REBOOT_NOTICE.to_owned(),
+        text: format!("the reboot of {name} is not finished, so the node is still drained"),
+        remedies: vec![advise(text, &["machine", "reboot", name])],
+        ..Notice::default()
+    }
 }
 
 /// Returns one notice for all machines that need a reboot.

@@ -19,12 +19,12 @@ use wharf_leader::standby::{
     list_uncopied_writes,
 };
 use wharf_model::{
-    CopyRole, DelayCause, Failover, NodeState, StandbyPhase, Volume, count_lost_seconds,
+    Availability, CopyRole, DelayCause, Failover, NodeState, StandbyPhase, Volume, count_lost_seconds,
     fencing::LEASE,
     find_former_epoch, format_kept_snapshot_name,
     ids::{NodeId, Timestamp},
 };
-use wharf_problems::{Kind, Severity, advise, advise_on_machine, create_problem};
+use wharf_problems::{Kind, Severity, Work, advise, advise_on_machine, create_problem};
 use wharf_proto::{
     display::format_span,
     v1::{Problem, Remedy},
@@ -271,7 +271,7 @@ fn find_waiting_failover(state: &State, volume: &Volume) -> Option<Problem> {
     Some(create_problem(Kind::FailoverWaiting, name, Severity::Critical, title, &reason, remedies))
 }
 
-/// Returns a problem if a volume has no standby, or its standby lags behind.
+/// Returns a problem if a volume has no standby, or its standby is away or lags behind.
 fn find_delay(state: &State, volume: &Volume, now: Timestamp) -> Option<Problem> {
     let name = &volume.name;
     let create = |title, reason: &str| {
@@ -279,7 +279,20 @@ fn find_delay(state: &State, volume: &Volume, now: Timestamp) -> Option<Problem>
         create_problem(Kind::StandbyBehind, name, Severity::Warning, title, reason, remedies)
     };
     if let Some(obstacle) = state.explain_missing_standby(volume) {
-        return Some(create(format!("Volume {name} has no standby"), &obstacle.0));
+        let copied = volume.standby.as_ref().filter(|record| record.was_copied);
+        let standby = copied.and_then(|record| state.node(record.order.standby?));
+        let Some(away) = standby.filter(|node| node.availability != Availability::Active) else {
+            return Some(create(format!("Volume {name} has no standby"), &obstacle.0));
+        };
+        let (until, planned) = if away.is_drained_for_reboot() {
+            ("its reboot is finished", Work::Drain.name())
+        } else {
+            ("it is active again", "")
+        };
+        let reason =
+            format!("{}. The copy stays on {}, which cannot take over until {until}.", obstacle.0, away.name);
+        let problem = create(format!("The standby of {name} is away"), &reason);
+        return Some(Problem { planned: planned.to_owned(), ..problem });
     }
     if volume.spec.standby.is_some()
         && volume.standby.is_none()

@@ -11,6 +11,8 @@ pub const PAUSE_NOTICE: &str = "paused";
 pub const NO_BACKUP_NOTICE: &str = "no-backup";
 /// Kind of the notice about tasks that have not returned since a boot.
 pub const BOOT_NOTICE: &str = "starting-after-boot";
+/// Kind of the notice about a node that is still drained for a reboot.
+pub const OPEN_REBOOT_NOTICE: &str = "reboot-unfinished";
 
 /// Defines the kinds, each with its name and the variant of [`Subject`] for its objects. Problems of the same
 /// severity are displayed in the order of their kinds.

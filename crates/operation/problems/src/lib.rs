@@ -76,8 +76,8 @@ pub use directories::{
 };
 pub use disks::{Disk, LargeContainer, find_disk_problem};
 pub use kind::{
-    BOOT_NOTICE, Kind, NO_BACKUP_NOTICE, PAUSE_NOTICE, ProblemId, Severity, Subject, TypedProblem,
-    find_subject,
+    BOOT_NOTICE, Kind, NO_BACKUP_NOTICE, OPEN_REBOOT_NOTICE, PAUSE_NOTICE, ProblemId, Severity, Subject,
+    TypedProblem, find_subject,
 };
 pub use machines::{
     describe_loss_risk, describe_lost_leader, describe_proxy_failure, find_controller_problems,

@@ -17,7 +17,8 @@ use std::time::Duration;
 use wharf_client::{ErrorKind, problems::list_problems};
 use wharf_machines::redundancy::fetch_hint;
 use wharf_problems::{
-    BOOT_NOTICE, NO_BACKUP_NOTICE, PAUSE_NOTICE, Severity, TypedProblem, split_consequences,
+    BOOT_NOTICE, NO_BACKUP_NOTICE, OPEN_REBOOT_NOTICE, PAUSE_NOTICE, Severity, TypedProblem,
+    split_consequences,
 };
 use wharf_proto::v1::{GetRequest, Kind, Problem, Problems};
 use wharf_units::text::clean_output_line;
@@ -223,6 +224,9 @@ fn summarize(list: &Problems, start: &str) -> String {
     let (ink, mut verdict) = match split_consequences(&list.problems).len() {
         0 if list.incomplete.is_empty() && has_notice(PAUSE_NOTICE) => {
             (Ink::Yellow, "nothing has failed, but tasks are paused".to_owned())
+        }
+        0 if list.incomplete.is_empty() && has_notice(OPEN_REBOOT_NOTICE) => {
+            (Ink::Yellow, "nothing has failed, but a reboot is not finished".to_owned())
         }
         0 if list.incomplete.is_empty() && has_notice(BOOT_NOTICE) => {
             (Ink::Yellow, "no problem is known yet, but tasks still start after a boot".to_owned())

@@ -3,7 +3,7 @@
 use super::{Unit, failover::check_room, limits::loses_quorum};
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use wharf_model::{
-    Node, NodeState, REBOOT_LABEL,
+    Node, NodeState,
     ids::{NodeId, Timestamp},
 };
 use wharf_replicated::state::{NodeLoad, State};
@@ -17,7 +17,7 @@ const REBOOT_TIME: Duration = Duration::from_secs(60 * 60);
 
 /// Returns whether `wharf machine reboot` has drained a node lately, so that it will soon return.
 fn is_rebooting(node: &Node, now: Timestamp) -> bool {
-    node.labels.contains_key(REBOOT_LABEL)
+    node.is_drained_for_reboot()
         && node.drain.as_ref().is_some_and(|drain| now.duration_since(drain.since) < REBOOT_TIME)
 }
 

@@ -78,6 +78,12 @@ pub struct RemovedNode {
 }
 
 impl Node {
+    /// Returns whether `wharf machine reboot` has drained the node, and has yet to end that drain.
+    #[must_use]
+    pub fn is_drained_for_reboot(&self) -> bool {
+        self.availability == Availability::Drained && self.labels.contains_key(REBOOT_LABEL)
+    }
+
     /// Returns whether an agent's disk lacks what the node has written: it is an older copy or snapshot. An
     /// agent without a stamp is of version 0.1, or has lost its database.
     #[must_use]

@@ -1,15 +1,17 @@
 //! The problems of standbys end with their causes.
 
 use crate::{HOUR, MINUTE, NOW, list_commands};
-use wharf_diagnosis::find_standby_problems;
+use wharf_diagnosis::{find_standby_problems, list_notices};
 use wharf_model::{
-    DelayCause, NodeDescription, NodeState, StackSpec, StandbyChange, StandbyDelay, StandbyPolicy,
-    StandbyStep, VolumeSpec,
+    Availability, DelayCause, NodeDescription, NodeState, REBOOT_LABEL, StackSpec, StandbyChange,
+    StandbyDelay, StandbyPolicy, StandbyStep, VolumeSpec,
     ids::{Millis, NodeId, Timestamp},
     level::Level,
 };
+use wharf_problems::OPEN_REBOOT_NOTICE;
 use wharf_proto::v1::Problem;
 use wharf_replicated::{
+    access::Rights,
     command::{Command, Envelope},
     state::State,
 };
@@ -80,4 +82,32 @@ fn each_problem_of_a_standby_ends_with_its_cause() {
     take_step(&mut state, StandbyStep::Promote { copied: Timestamp(NOW), loss: Millis(15_000) });
     assert!(list_kinds(&state, HOUR - MINUTE).contains(&"failed-over".to_owned()));
     assert!(!list_kinds(&state, HOUR).contains(&"failed-over".to_owned()));
+}
+
+#[test]
+fn an_unfinished_reboot_is_named_and_its_standby_is_only_away() {
+    let mut state = State::default();
+    execute(&mut state, Command::RaiseLevel { to: Level::NEWEST });
+    let writer = add_node(&mut state, "a1");
+    declare(&mut state, StandbyPolicy::default());
+    execute(&mut state, Command::UseVolume { name: VOLUME.to_owned(), node: writer });
+    let node = add_node(&mut state, "a2");
+    execute(&mut state, Command::Standby { change: StandbyChange::Group { volumes: vec![VOLUME.into()] } });
+    take_step(&mut state, StandbyStep::Choose(node));
+    take_step(&mut state, StandbyStep::ConfirmCopy);
+    let find_reboot = |state: &State| {
+        list_notices(state, &Rights::ADMIN, "").into_iter().find(|notice| notice.kind == OPEN_REBOOT_NOTICE)
+    };
+
+    let set = [(REBOOT_LABEL.to_owned(), "active".to_owned())].into();
+    execute(&mut state, Command::SetNodeLabels { node, set, remove: Vec::new() });
+    execute(&mut state, Command::DrainNode { node });
+    assert_eq!(find_reboot(&state).unwrap().remedies[0].command, "wharf machine reboot a2");
+    let problems = find(&state, 0);
+    assert_eq!(problems[0].title, "The standby of shop_data is away");
+    assert_eq!(problems[0].planned, "drain");
+
+    execute(&mut state, Command::SetAvailability { node, availability: Availability::Active });
+    assert_eq!(find_reboot(&state), None);
+    assert_eq!(find(&state, 0), []);
 }
