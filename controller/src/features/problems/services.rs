@@ -77,8 +77,11 @@ pub(super) fn examine_service(
     // Select the slots that may explain a problem.
     let mut slots = Vec::new();
     let mut task_count = 0;
-    for (_, tasks) in state.slots_of(service.id) {
+    for (_, mut tasks) in state.slots_of(service.id) {
         task_count += tasks.len();
+        if runs_after_repair(&tasks) {
+            tasks.retain(|task| !task.is_final());
+        }
         if !is_slot_healthy(state, service, &tasks, now) {
             slots.push(tasks);
         }
@@ -202,6 +205,14 @@ fn excuse_stopped_job(state: &State, problem: &mut Problem) {
     };
     work.name().clone_into(&mut problem.planned);
     Severity::Warning.name().clone_into(&mut problem.severity);
+}
+
+/// Returns whether the first task after a restore or a stop of its service runs. Its data may have been
+/// repaired, so the earlier failures of the slot only count again if this task fails, too.
+fn runs_after_repair(tasks: &[&Arc<Task>]) -> bool {
+    let [.., stopped, last] = tasks else { return false };
+    last.status.state == TaskState::Running
+        && matches!(stopped.stop_reason, Some(StopReason::VolumeHeld | StopReason::ServiceStopped))
 }
 
 /// Returns whether a slot can be skipped, because it explains no problem. `tasks` are sorted from old to new.

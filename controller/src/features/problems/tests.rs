@@ -17,13 +17,13 @@ use wharf_leader::{
 };
 use wharf_model::{
     Availability, Mount, MountKind, NodeDescription, NodeState, Port, PortMode, ServiceName, ServiceSpec,
-    StackSpec, VolumeSpec,
+    StackSpec, TaskState, VolumeSpec,
     ids::{NodeId, Timestamp},
     level::Level,
 };
 use wharf_problems::ProblemList;
 use wharf_replicated::{
-    command::{Command, Envelope},
+    command::{Command, Envelope, TaskReport},
     state::State,
 };
 
@@ -126,9 +126,8 @@ fn a_lost_node_causes_the_problems_of_its_services_and_a_new_leader_finds_the_sa
     assert_eq!(leader.list_problems(), expected);
 }
 
-#[test]
-fn the_wait_for_a_restore_is_planned_work() {
-    let (mut leader, _) = Leader::start();
+/// Adds the service blog/db, and returns the name of its volume.
+fn apply_database(leader: &mut Leader) -> String {
     leader.execute(Command::RaiseLevel { to: Level::NEWEST });
     let volume = "blog_data".to_owned();
     let kind = MountKind::Volume { name: Some(volume.clone()), nocopy: false, subpath: None };
@@ -142,6 +141,43 @@ fn the_wait_for_a_restore_is_planned_work() {
         ..StackSpec::default()
     };
     leader.execute(Command::ApplyStack { spec, expected_version: None });
+    volume
+}
+
+/// Lets the last task of blog/db reach a state.
+fn report_database(leader: &mut Leader, node: NodeId, state: TaskState) {
+    let service = leader.state.service_named(&ServiceName::new("blog", "db")).unwrap().id;
+    let task = leader.state.tasks_of(service).map(|task| task.id).max().unwrap();
+    let report = TaskReport { task, node, state, at: leader.now, ..TaskReport::default() };
+    leader.execute(Command::ReportTasks { reports: vec![report] });
+    leader.pass(1);
+}
+
+#[test]
+fn a_crash_loop_ends_when_a_task_runs_after_a_restore() {
+    let (mut leader, node) = Leader::start();
+    let volume = apply_database(&mut leader);
+    let is_failing =
+        |leader: &Leader| leader.list.problems.iter().any(|problem| problem.id == "service-failing:blog/db");
+    for _ in 0..3 {
+        leader.pass(40_000);
+        report_database(&mut leader, node, TaskState::Running);
+        report_database(&mut leader, node, TaskState::Failed);
+    }
+    assert!(is_failing(&leader), "{:?}", leader.list_problems());
+
+    leader.execute(Command::HoldVolumes { names: vec![volume], number: 1 });
+    report_database(&mut leader, node, TaskState::Shutdown);
+    leader.execute(Command::ReleaseVolumes { number: 1 });
+    leader.pass(40_000);
+    report_database(&mut leader, node, TaskState::Running);
+    assert!(!is_failing(&leader), "{:?}", leader.list_problems());
+}
+
+#[test]
+fn the_wait_for_a_restore_is_planned_work() {
+    let (mut leader, _) = Leader::start();
+    let volume = apply_database(&mut leader);
     leader.execute(Command::HoldVolumes { names: vec![volume], number: 1 });
     leader.pass(1);
     leader.pass(30_000);
