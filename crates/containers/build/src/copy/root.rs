@@ -265,6 +265,22 @@ fn remove_existing(parent: &OwnedFd, name: &str) -> io::Result<()> {
     }
 }
 
+/// Creates the file `name` with `create`, which must fail if it exists. Most names are new, so an existing
+/// file is only looked for after such a failure.
+fn create_or_replace<T>(
+    parent: &OwnedFd,
+    name: &str,
+    create: impl Fn() -> Result<T, Errno>,
+) -> io::Result<T> {
+    match create() {
+        Err(Errno::EXIST) => {
+            remove_existing(parent, name)?;
+            Ok(create()?)
+        }
+        created => Ok(created?),
+    }
+}
+
 /// Creates a regular file, a symbolic link, a device or a named pipe, with its owner, permissions and
 /// time.
 fn write_file(
@@ -274,7 +290,6 @@ fn write_file(
     options: &WriteOptions<'_>,
     buffer: &mut [u8],
 ) -> io::Result<()> {
-    remove_existing(parent, name)?;
     let (uid, gid) = options.owner.unwrap_or((node.uid, node.gid));
     let uid = Some(Uid::from_raw(uid));
     let gid = Some(Gid::from_raw(gid));
@@ -282,7 +297,8 @@ fn write_file(
     match &node.kind {
         NodeKind::File(content) => {
             let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-            let mut file = File::from(openat(parent, name, flags, Mode::from_raw_mode(0o600))?);
+            let create = || openat(parent, name, flags, Mode::from_raw_mode(0o600));
+            let mut file = File::from(create_or_replace(parent, name, create)?);
             // The owner is set first, because a change of the owner clears file capabilities and
             // set-user-ID bits.
             fchown(&file, uid, gid)?;
@@ -308,11 +324,14 @@ fn write_file(
             }
             return Ok(());
         }
-        NodeKind::Link(target) => symlinkat(target.as_str(), parent, name)?,
-        NodeKind::Device(kind, number) => {
-            mknodat(parent, name, FileType::from_raw_mode(*kind), mode, *number)?;
+        NodeKind::Link(target) => {
+            create_or_replace(parent, name, || symlinkat(target.as_str(), parent, name))?;
         }
-        NodeKind::Fifo => mknodat(parent, name, FileType::Fifo, mode, 0)?,
+        NodeKind::Device(kind, number) => {
+            let create = || mknodat(parent, name, FileType::from_raw_mode(*kind), mode, *number);
+            create_or_replace(parent, name, create)?;
+        }
+        NodeKind::Fifo => create_or_replace(parent, name, || mknodat(parent, name, FileType::Fifo, mode, 0))?,
         NodeKind::Directory => return Err(io::Error::other("a directory cannot be written as a file")),
     }
     // Links and special files are not opened, so their attributes are set by name.
