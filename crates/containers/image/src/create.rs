@@ -23,7 +23,11 @@ pub(crate) type LayerWriter = Hashing<GzipWriter<BlobWriter>>;
 
 /// Creates a layer writer.
 pub(crate) fn create_layer_writer(inner: &SharedStores) -> Result<LayerWriter, LayerError> {
-    let writer = inner.content.writer(Hasher::sha256())?;
+    start_layer(inner, inner.content.writer(Hasher::sha256())?)
+}
+
+/// Creates a layer writer for an empty blob.
+pub(crate) fn start_layer(inner: &SharedStores, writer: BlobWriter) -> Result<LayerWriter, LayerError> {
     let gzip = GzipWriter::start(writer).context("write to", inner.content.root())?;
     Ok(Hashing::new(gzip, Hasher::sha256()))
 }

@@ -10,18 +10,21 @@ use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::create::{LayerWriter, create_layer_writer, store_image_documents, store_layer};
+use crate::create::{LayerWriter, start_layer, store_image_documents, store_layer};
 use crate::distribution::progress::Listeners;
 use crate::filesystem::fs_error::{Context, FsError};
 use crate::formats::archive::writer::Times;
 use crate::formats::archive::{ArchiveError, ArchiveReader};
 use crate::formats::compression::decompress;
 use crate::formats::config::{ConfigFile, History, ImageConfig, RootFs};
+use crate::formats::digest::Hasher;
 use crate::formats::platform::Platform;
 use crate::formats::reference::ImageName;
 use crate::images::{Images, ImagesError, SharedStores};
+use crate::registry::{Credentials, EarlyUpload};
 use crate::rootfs::layers::{CreatedLayer, LayerError};
 use crate::rootfs::unpack::{UnpackError, check_name};
+use crate::storage::content::BlobWriter;
 use crate::storage::pins::PinGuard;
 use crate::storage::store::ImageRecord;
 
@@ -75,12 +78,54 @@ impl Images {
         spec: ImportSpec,
         name: &ImageName,
     ) -> Result<Arc<ImageRecord>, LayerError> {
+        let stored = self.import_into(self.create_blob().await?, source, spec, name).await?;
+        self.sync_in_background();
+        Ok(stored)
+    }
+
+    /// Like [`Images::import`], but a large layer is sent to the registry of `name` while it is compressed.
+    /// Returns that upload for [`Images::continue_push`], which also reports the registry's errors. The image
+    /// is only stored for this push, so it is not synced to disk.
+    pub async fn import_for_push(
+        &self,
+        source: ImportSource,
+        spec: ImportSpec,
+        name: &ImageName,
+        credentials: Option<&Credentials>,
+    ) -> Result<Option<EarlyUpload>, LayerError> {
+        let credentials = self.push_client().credentials_or_stored(credentials, name).await;
+        let blob = self.create_blob().await?;
+        let starting =
+            EarlyUpload::start(self.push_client().clone(), name.clone(), credentials, blob.follow());
+        let (imported, upload) =
+            futures::future::join(self.import_into(blob, source, spec, name), starting).await;
+        if let Err(error) = imported {
+            if let Some(upload) = upload {
+                upload.cancel().await;
+            }
+            return Err(error);
+        }
+        Ok(upload)
+    }
+
+    async fn create_blob(&self) -> Result<BlobWriter, ImagesError> {
+        self.with_stores(|inner| Ok(inner.content.writer(Hasher::sha256())?)).await
+    }
+
+    /// Imports an image whose layer is written to `blob`.
+    async fn import_into(
+        &self,
+        blob: BlobWriter,
+        source: ImportSource,
+        spec: ImportSpec,
+        name: &ImageName,
+    ) -> Result<Arc<ImageRecord>, LayerError> {
         let images = self.clone();
         let name = name.clone();
         let created = tokio::task::spawn_blocking(move || {
             // The pins protect the new content from garbage collection until the record is stored.
             let mut pinned = images.inner.pins.new_guard();
-            let mut record = create_image(&images.inner, &source, spec, name, &mut pinned)?;
+            let mut record = create_image(&images.inner, blob, &source, spec, name, &mut pinned)?;
             // The layer is unpacked below, before the record is stored. Only an agent has a store of unpacked
             // layers (`snapshots`). On a client, `unpack` does nothing.
             record.unpacked = images.inner.snapshots.is_some();
@@ -97,7 +142,6 @@ impl Images {
         }
         let stored = self.with_stores(move |inner| Ok(inner.records.insert(record)?)).await?;
         drop(pinned);
-        self.sync_in_background();
         Ok(stored)
     }
 }
@@ -106,12 +150,13 @@ impl Images {
 /// is not stored yet.
 fn create_image(
     inner: &SharedStores,
+    blob: BlobWriter,
     source: &ImportSource,
     spec: ImportSpec,
     name: ImageName,
     pinned: &mut PinGuard,
 ) -> Result<ImageRecord, LayerError> {
-    let mut layer = create_layer_writer(inner)?;
+    let mut layer = start_layer(inner, blob)?;
     match source {
         ImportSource::Tar(path) => copy_archive(path, &mut layer)?,
         ImportSource::Directory { path, owner } => {

@@ -6,6 +6,7 @@ mod auth;
 mod body;
 mod catalog;
 mod clients;
+mod early_upload;
 mod error;
 mod extension;
 mod http;
@@ -33,6 +34,7 @@ pub use reqwest::{Method, StatusCode};
 
 pub use crate::distribution::transfer::RawManifest;
 pub use crate::registry::auth::Credentials;
+pub use crate::registry::early_upload::EarlyUpload;
 pub use crate::registry::error::RegistryError;
 pub use crate::registry::http::is_loopback;
 pub use crate::registry::inspect::{ImageDetails, ImageVariant};

@@ -7,7 +7,7 @@ use crate::{
     failure::{Failure, Result, format_error},
     steps::images::{names::parse_platform, registry},
 };
-use std::{collections::BTreeMap, convert::Infallible};
+use std::collections::BTreeMap;
 use wharf_image::{ImageConfig, ImportSource, ImportSpec};
 
 /// Creates an image and pushes it. `client` is `None` if the command runs without a cluster.
@@ -36,25 +36,27 @@ pub(crate) async fn import(client: Option<&Client>, args: Import) -> Result<()> 
     } else {
         ImportSource::Tar(args.source.clone())
     };
-    let images =
-        registry::open_store(client, &[&name], args.registry.plain_http, directory.path().join("images"))
-            .await?;
+    let images = registry::open_store_without_settings(
+        client,
+        &[&name],
+        args.registry.plain_http,
+        directory.path().join("images"),
+    )
+    .await?;
     match args.source.to_str() {
         Some("-") => eprintln!("creating an image from standard input"),
         _ => eprintln!("creating an image from {}", args.source.display()),
     }
     let credentials = registry::credentials(&args.registry, name.registry())?;
-    // The connection is opened while the layer is compressed. The import does not wait for it.
-    let connecting = async {
-        images.prepare_push(&name, credentials.as_ref()).await;
-        std::future::pending::<Infallible>().await
-    };
-    let imported = tokio::select! {
-        imported = images.import(source, spec, &name) => imported,
-        never = connecting => match never {},
-    };
-    imported.map_err(|error| Failure::failed(format_error(&error)))?;
-    transfer::push(&images, &name, credentials).await
+    // The cluster's settings only matter for a registry without TLS, so the import does not wait for them.
+    // Such a registry refuses the early upload, and gets the layer from the push.
+    let (imported, settings) = tokio::join!(
+        images.import_for_push(source, spec, &name, credentials.as_ref()),
+        registry::fetch_settings(client),
+    );
+    let early = imported.map_err(|error| Failure::failed(format_error(&error)))?;
+    images.registry().update_settings(settings);
+    transfer::push(&images, &name, credentials, early).await
 }
 
 fn image_config(args: &Import) -> Result<ImageConfig> {

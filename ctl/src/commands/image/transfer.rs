@@ -12,7 +12,9 @@ use crate::{
     output::print_line,
     steps::images::{names::parse_platform, registry},
 };
-use wharf_image::{Credentials, ImageName, Images, PullOptions, PullPolicy, PushOptions};
+use wharf_image::{
+    Credentials, ImageName, Images, PullOptions, PullPolicy, PushOptions, registry::EarlyUpload,
+};
 
 /// Pulls an image into the local store.
 ///
@@ -57,17 +59,22 @@ pub(crate) async fn push_from_local_store(
     if target != name {
         images.tag(&name, &target).await?;
     }
-    push(&images, &target, registry::credentials(args, target.registry())?).await
+    push(&images, &target, registry::credentials(args, target.registry())?, /* early */ None).await
 }
 
-/// Pushes an image from a store.
+/// Pushes an image from a store. `early` is the upload that its import has begun.
 ///
 /// # Errors
 /// If the image does not exist, or the registry rejects it.
-pub(crate) async fn push(images: &Images, name: &ImageName, credentials: Option<Credentials>) -> Result<()> {
+pub(crate) async fn push(
+    images: &Images,
+    name: &ImageName,
+    credentials: Option<Credentials>,
+    early: Option<EarlyUpload>,
+) -> Result<()> {
     let progress = ProgressDisplay::new(&format!("pushing {}", name.familiar()));
     let options = PushOptions { credentials, progress: Some(progress.clone()), ..PushOptions::default() };
-    let pushed = images.push(name, &options).await;
+    let pushed = images.continue_push(name, &options, early).await;
     progress.finish();
     print_line(&format!("{name} {}", pushed?))
 }

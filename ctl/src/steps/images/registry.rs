@@ -192,16 +192,26 @@ pub(crate) async fn open_store(
     plain_http: bool,
     root: PathBuf,
 ) -> Result<Images> {
+    let images = open_store_without_settings(client, names, plain_http, root).await?;
+    if !names.is_empty() {
+        images.registry().update_settings(fetch_settings(client).await);
+    }
+    Ok(images)
+}
+
+/// Like [`open_store`], but does not ask the cluster for its settings of registries.
+pub(crate) async fn open_store_without_settings(
+    client: Option<&Client>,
+    names: &[&ImageName],
+    plain_http: bool,
+    root: PathBuf,
+) -> Result<Images> {
     let mut options = ImagesOptions::for_client(root);
     options.registry = registry_options(client, /* plain_http */ None);
     if plain_http {
         options.registry.plain_http.extend(names.iter().map(|name| name.registry().to_owned()));
     }
-    let images = open_images(options).await?;
-    if !names.is_empty() {
-        images.registry().update_settings(fetch_settings(client).await);
-    }
-    Ok(images)
+    open_images(options).await
 }
 
 /// Opens a store of images on a thread that may block.

@@ -10,7 +10,7 @@ use crate::formats::digest::Digest;
 use crate::formats::manifest::{Descriptor, Document, MAX_DOCUMENT_SIZE, ManifestError};
 use crate::formats::reference::ImageName;
 use crate::images::{Images, ImagesError};
-use crate::registry::{BlobSource, Credentials, RegistryError};
+use crate::registry::{BlobSource, Credentials, EarlyUpload, RegistryError};
 use crate::storage::content::ContentError;
 
 /// Maximum number of parallel blob uploads.
@@ -49,22 +49,27 @@ impl Images {
     /// Pushes an image to the registry in its name: first the missing blobs, then the manifest. Returns the
     /// manifest's digest.
     pub async fn push(&self, name: &ImageName, options: &PushOptions) -> Result<Digest, PushError> {
-        self.push_as(name, name, options).await
+        self.continue_push(name, options, /* early */ None).await
     }
 
-    /// Connects to the registry of an image and logs in, so that a later push saves these round trips.
-    pub async fn prepare_push(&self, name: &ImageName, credentials: Option<&Credentials>) {
-        let credentials = self.push_client().credentials_or_stored(credentials, name).await;
-        // Any blob will do. If the request fails, the push meets and reports the same error.
-        let _ = self.push_client().blob_exists(name, &Digest::of(b""), credentials.as_ref()).await;
+    /// Like [`Images::push`], with the upload that [`Images::import_for_push`] has begun for this name.
+    pub async fn continue_push(
+        &self,
+        name: &ImageName,
+        options: &PushOptions,
+        early: Option<EarlyUpload>,
+    ) -> Result<Digest, PushError> {
+        self.push_as(name, name, options, early).await
     }
 
-    /// Pushes the image that is stored as `local` under another name.
+    /// Pushes the image that is stored as `local` under another name. `early` is an upload of its only
+    /// layer.
     pub(super) async fn push_as(
         &self,
         local: &ImageName,
         name: &ImageName,
         options: &PushOptions,
+        mut early: Option<EarlyUpload>,
     ) -> Result<Digest, PushError> {
         let credentials = self.push_client().credentials_or_stored(options.credentials.as_ref(), name).await;
         let options = &PushOptions { credentials, ..options.clone() };
@@ -105,8 +110,11 @@ impl Images {
             layers: manifest.layers.len(),
             bytes: blobs.iter().map(|b| b.size).sum(),
         });
-        let uploads: Vec<_> =
-            blobs.into_iter().map(|b| self.push_blob(name, b, options, &listeners)).collect();
+        let mut uploads = Vec::new();
+        for blob in blobs {
+            let begun = if blob.digest == manifest.config.digest { None } else { early.take() };
+            uploads.push(self.push_blob(name, blob, options, &listeners, begun));
+        }
         futures::stream::iter(uploads).buffer_unordered(MAX_PARALLEL_UPLOADS).try_collect::<()>().await?;
         let credentials = options.credentials.as_ref();
         self.push_client().push_manifest(name, &record.manifest, bytes.into(), credentials).await?;
@@ -122,10 +130,14 @@ impl Images {
         blob: &Descriptor,
         options: &PushOptions,
         listeners: &Listeners,
+        early: Option<EarlyUpload>,
     ) -> Result<(), PushError> {
         let Descriptor { digest, size, .. } = *blob;
         let credentials = options.credentials.as_ref();
         if self.push_client().blob_exists(name, &digest, credentials).await? {
+            if let Some(early) = early {
+                early.cancel().await;
+            }
             listeners.layer(digest, LayerPhase::AlreadyPresent, size, size);
             return Ok(());
         }
@@ -136,7 +148,11 @@ impl Images {
         let source = BlobSource { path: self.content().path(&digest), size, digest };
         let progress = listeners.clone();
         let on_progress = Arc::new(move |done| progress.layer(digest, LayerPhase::Uploading, done, size));
-        self.push_client().upload_blob(name, &source, credentials, options.chunk_size, on_progress).await?;
+        let client = self.push_client();
+        match early {
+            Some(early) => Box::pin(early.finish(&source, on_progress)).await?,
+            None => client.upload_blob(name, &source, credentials, options.chunk_size, on_progress).await?,
+        }
         listeners.layer(digest, LayerPhase::Done, size, size);
         Ok(())
     }

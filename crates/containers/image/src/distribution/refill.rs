@@ -37,7 +37,7 @@ impl Images {
 
         // Push the blobs and the manifest of this node's platform, by digest.
         let manifest_name = destination.with_digest(image.manifest.digest).without_tag();
-        self.push_as(&image.name, &manifest_name, &options).await?;
+        self.push_as(&image.name, &manifest_name, &options, /* early */ None).await?;
 
         // Push the top document: under the tag if the registry does not have that tag yet, or else by digest.
         let mut top_name = destination.with_digest(top_digest).without_tag();

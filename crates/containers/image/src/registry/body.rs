@@ -23,6 +23,7 @@ use tokio::time::Instant;
 use tokio_util::io::ReaderStream;
 
 use crate::registry::error::Failure;
+use crate::storage::content::GrowingBlob;
 
 /// Callback that receives the total number of bytes of a blob that were sent so far.
 pub(super) type ProgressCallback = Arc<dyn Fn(u64) + Send + Sync>;
@@ -55,6 +56,11 @@ pub(super) enum Content {
         range: Range<u64>,
         on_progress: ProgressCallback,
     },
+    /// Whole blob that is still being written. The callback receives the position in it.
+    Growing {
+        blob: GrowingBlob,
+        on_progress: ProgressCallback,
+    },
 }
 
 impl RequestBody {
@@ -63,17 +69,22 @@ impl RequestBody {
         RequestBody { content: Content::Memory(bytes), bytes_to_verify: 0 }
     }
 
-    fn len(&self) -> u64 {
+    /// Returns the number of bytes, if it is known in advance.
+    fn length(&self) -> Option<u64> {
         match &self.content {
-            Content::Memory(bytes) => bytes.len() as u64,
-            Content::File { range, .. } => range.end - range.start,
+            Content::Memory(bytes) => Some(bytes.len() as u64),
+            Content::File { range, .. } => Some(range.end - range.start),
+            Content::Growing { .. } => None,
         }
     }
 
     /// Sends a request with this body. Fails if there is no progress for `timeout`.
     pub(super) async fn send(&self, request: RequestBuilder, timeout: Duration) -> Result<Response, Failure> {
         let progress = Arc::new(SendProgress::new(self, timeout));
-        let request = request.header(CONTENT_LENGTH, self.len()).body(self.stream(progress.clone()));
+        let mut request = request.body(self.stream(progress.clone()));
+        if let Some(length) = self.length() {
+            request = request.header(CONTENT_LENGTH, length);
+        }
         let mut response = std::pin::pin!(request.send());
         loop {
             let deadline = progress.deadline();
@@ -112,6 +123,23 @@ impl RequestBody {
                     on_progress(position);
                 }))
             }
+            Content::Growing { blob, on_progress } => {
+                let on_progress = on_progress.clone();
+                let read_piece = move |(mut blob, offset): (GrowingBlob, u64)| {
+                    let (progress, on_progress) = (progress.clone(), on_progress.clone());
+                    async move {
+                        let Some(piece) = blob.read_at(offset, PIECE_SIZE).await? else {
+                            progress.end();
+                            return Ok::<_, io::Error>(None);
+                        };
+                        progress.add(piece.len());
+                        let end = offset + piece.len() as u64;
+                        on_progress(end);
+                        Ok(Some((Bytes::from(piece), (blob, end))))
+                    }
+                };
+                Body::wrap_stream(futures::stream::try_unfold((blob.clone(), 0), read_piece))
+            }
         }
     }
 }
@@ -132,7 +160,7 @@ struct SendState {
 
 impl SendProgress {
     fn new(body: &RequestBody, timeout: Duration) -> Self {
-        let length = body.len();
+        let length = body.length().unwrap_or(u64::MAX);
         let response_seconds =
             length.min(MAX_BUFFERED) / MIN_SEND_RATE + body.bytes_to_verify / MIN_VERIFY_RATE;
         let state = Mutex::new(SendState { remaining: length, last_progress: Instant::now() });
@@ -144,6 +172,11 @@ impl SendProgress {
         let mut state = self.state.lock();
         state.remaining = state.remaining.saturating_sub(length as u64);
         state.last_progress = Instant::now();
+    }
+
+    /// Records that a body of unknown length has ended.
+    fn end(&self) {
+        *self.state.lock() = SendState { remaining: 0, last_progress: Instant::now() };
     }
 
     /// Returns the time at which the request fails if there is no further progress.

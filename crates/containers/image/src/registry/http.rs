@@ -139,6 +139,16 @@ impl Http {
     /// has taken over after a failover. The first call for a registry can send requests to find out whether
     /// it supports TLS, or needs a tunnel.
     pub(super) async fn base_url(&self, registry: &str) -> String {
+        self.find_base_url(registry, |clients| &clients.default).await
+    }
+
+    /// Chooses the route to a registry, unless it is known. The connection of the probe then serves requests
+    /// with a body, which saves an upload its handshakes.
+    pub(super) async fn choose_route_for_upload(&self, registry: &str) {
+        self.find_base_url(registry, |clients| &clients.upload).await;
+    }
+
+    async fn find_base_url(&self, registry: &str, select_client: fn(&Clients) -> &Client) -> String {
         // Docker Hub's registry has another host name than in image names.
         let default_host = if registry == "docker.io" { "registry-1.docker.io" } else { registry };
         let moved_to = self.settings.read().addresses.get(registry).cloned();
@@ -151,10 +161,10 @@ impl Http {
         let may_need_tunnel = !uses_plain_http && !is_loopback(registry) && registry != "docker.io";
         if may_need_tunnel
             && let Some(tunnels) = &self.options.tunnels
-            && let Ok(client) = self.client().await
+            && let Ok(clients) = self.clients().await
         {
             // This also sets up a tunnel if one is needed. The HTTP client then uses it as its proxy.
-            host = tunnels.choose_route(client, registry).boxed().await;
+            host = tunnels.choose_route(select_client(clients), registry).boxed().await;
         }
         format!("{}://{host}", if uses_plain_http { "http" } else { "https" })
     }

@@ -12,7 +12,7 @@ use crate::formats::reference::ImageName;
 use crate::registry::auth::Access;
 use crate::registry::body::{ProgressCallback, RequestBody};
 use crate::registry::http::RequestSpec;
-use crate::registry::upload_session::{UploadSession, cancel_upload, parse_location};
+use crate::registry::upload_session::{State, UploadSession, cancel_upload, parse_location};
 use crate::registry::{Credentials, RegistryClient, RegistryError};
 
 /// Blob to upload.
@@ -87,7 +87,9 @@ impl RegistryClient {
     ) -> Result<(), RegistryError> {
         // A chunk size of 0, or one that is not smaller than the blob, means that no chunks are used.
         let chunk_size = chunk_size.filter(|chunk_size| (1..source.size).contains(chunk_size));
-        UploadSession { client: self, name, source, credentials, chunk_size, on_progress }.run().await
+        UploadSession { client: self, name, source, credentials, chunk_size, on_progress }
+            .run(State::New)
+            .await
     }
 
     /// Uploads a manifest under the name's tag, or under its digest.

@@ -21,7 +21,7 @@ use crate::registry::error::{Failure, PermanentFailure, format_detail};
 use crate::registry::http::{Http, RequestSpec};
 use crate::registry::{BlobSource, Credentials, RegistryClient, RegistryError};
 
-const OCTET_STREAM: &str = "application/octet-stream";
+pub(super) const OCTET_STREAM: &str = "application/octet-stream";
 /// Timeout for cancelling an upload. If it fails, the registry removes the upload later.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -38,7 +38,7 @@ pub(super) struct UploadSession<'a> {
 }
 
 /// State of an upload in the registry.
-enum State {
+pub(super) enum State {
     /// No upload exists in the registry.
     New,
     /// The registry has all bytes before `offset`.
@@ -71,10 +71,9 @@ enum Recovery {
 }
 
 impl UploadSession<'_> {
-    /// Uploads the blob. The count of failed attempts starts again whenever the registry has received more
-    /// bytes than ever before, so a large upload survives any number of interruptions.
-    pub(super) async fn run(&self) -> Result<(), RegistryError> {
-        let mut state = State::New;
+    /// Uploads the blob, from `state` on. The count of failed attempts starts again whenever the registry has
+    /// received more bytes than ever before, so a large upload survives any number of interruptions.
+    pub(super) async fn run(&self, mut state: State) -> Result<(), RegistryError> {
         let mut failed_attempts = 0;
         let mut highest_offset = 0;
         loop {
@@ -292,7 +291,7 @@ pub(super) async fn parse_location(
 
 /// Sends an upload request to the location that the registry returned. Credentials are only sent to the
 /// registry itself.
-async fn send_to_location(
+pub(super) async fn send_to_location(
     http: &Http,
     name: &ImageName,
     credentials: Option<&Credentials>,
@@ -306,6 +305,6 @@ async fn send_to_location(
     }
 }
 
-fn push_request(method: Method, url: String) -> RequestSpec {
+pub(super) fn push_request(method: Method, url: String) -> RequestSpec {
     RequestSpec { access: Access::Push, ..RequestSpec::new(method, url) }
 }

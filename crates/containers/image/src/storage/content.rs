@@ -22,6 +22,7 @@ mod writer;
 pub use crate::storage::content::ingest::Ingest;
 pub(crate) use crate::storage::content::ingest::PartialBlobReader;
 pub use crate::storage::content::writer::BlobWriter;
+pub(crate) use crate::storage::content::writer::GrowingBlob;
 
 use crate::filesystem::fs_error::{Context, FsError};
 use crate::formats::digest::{Digest, Hasher, Hashing, Mismatch};

@@ -168,3 +168,41 @@ async fn a_push_requires_an_image_and_credentials() {
     let credentials = Some(wharf_image::Credentials { username: "ann".into(), password: "secret".into() });
     images.push(&remote, &PushOptions { credentials, ..PushOptions::default() }).await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_large_layer_is_sent_while_it_is_imported() {
+    let registry = Registry::start().await;
+    let directory = TestDirectory::new();
+    let images = open_client_images(&directory);
+    let remote = registry.name("app:v1");
+    let path = directory.join("rootfs.tar");
+    let import = async |archive: &[u8]| {
+        fs::write(&path, archive).unwrap();
+        images.import_for_push(ImportSource::Tar(path.clone()), import_spec(), &remote, None).await
+    };
+    // Returns the numbers of requests that begin an upload, and that send a part of it.
+    let push = async |archive: &[u8]| {
+        let early = import(archive).await.unwrap();
+        assert!(early.is_some());
+        images.continue_push(&remote, &PushOptions::default(), early).await.unwrap();
+        let layer = images.get(&remote).unwrap().layers[0].digest;
+        assert!(registry.state.blobs.lock().contains_key(&layer));
+        assert!(registry.state.uploads.lock().is_empty(), "no upload is left");
+        let requests = registry.take_requests();
+        ["POST", "PATCH"].map(|method| requests.iter().filter(|request| request.starts_with(method)).count())
+    };
+    let first = Archive::new().file("a", &random_bytes(1, 3 << 20)).tar();
+    assert_eq!(push(&first).await, [2, 1], "the layer and the configuration are sent once");
+
+    // After a failure, the same upload continues.
+    *registry.state.lose_chunk.lock() = Some(300);
+    let second = Archive::new().file("a", &random_bytes(2, 3 << 20)).tar();
+    assert_eq!(push(&second).await, [2, 2]);
+
+    // The upload is cancelled if the registry has the layer, or the archive is invalid.
+    assert_eq!(push(&second).await[0], 1);
+    let large = Archive::new().file("a", &random_bytes(3, 9 << 20)).tar();
+    assert!(import(&large[..8 << 20]).await.is_err());
+    assert!(registry.take_requests().iter().any(|request| request.starts_with("DELETE")));
+    assert!(registry.state.uploads.lock().is_empty());
+}

@@ -7,11 +7,12 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustix::fs::{FlockOperation, flock};
+use tokio::sync::watch;
 
 use crate::filesystem::fs_error::Context;
 use crate::formats::digest::{Digest, Hasher};
@@ -51,6 +52,35 @@ pub struct BlobWriter {
     written: u64,
     /// Checks that enough space stays free.
     disk_reserve: DiskReserve,
+    /// Passes `written` to each [`GrowingBlob`].
+    followers: watch::Sender<u64>,
+}
+
+/// Reader of a new blob that is still being written, and whose digest is not known yet. It ends when the
+/// writer ends, also if the blob is not committed.
+#[derive(Clone)]
+pub(crate) struct GrowingBlob {
+    file: Arc<File>,
+    written: watch::Receiver<u64>,
+}
+
+impl GrowingBlob {
+    /// Waits until the blob has at least `size` bytes. Returns false if it ends before.
+    pub(crate) async fn wait_for_size(&mut self, size: u64) -> bool {
+        self.written.wait_for(|written| *written >= size).await.is_ok()
+    }
+
+    /// Waits for data at `offset`, and returns at most `limit` bytes of it, or `None` at the end.
+    pub(crate) async fn read_at(&mut self, offset: u64, limit: usize) -> io::Result<Option<Vec<u8>>> {
+        if !self.wait_for_size(offset + 1).await {
+            return Ok(None);
+        }
+        let available = self.written.borrow().saturating_sub(offset);
+        let mut data = vec![0; limit.min(usize::try_from(available).unwrap_or(usize::MAX))];
+        // The data is new, so it comes from the page cache, and needs no separate thread.
+        self.file.read_exact_at(&mut data, offset)?;
+        Ok(Some(data))
+    }
 }
 
 impl Write for BlobWriter {
@@ -59,6 +89,7 @@ impl Write for BlobWriter {
         let n = (&*self.temporary.file).write(buf)?;
         self.hasher.update(&buf[..n]);
         self.written += n as u64;
+        self.followers.send_replace(self.written);
         Ok(n)
     }
 
@@ -112,6 +143,7 @@ impl BlobWriter {
             hasher,
             written: 0,
             disk_reserve,
+            followers: watch::Sender::new(0),
         }
     }
 
@@ -148,6 +180,11 @@ impl BlobWriter {
     /// Returns the file, for reading the written data at any offset.
     pub(super) fn file(&self) -> Arc<File> {
         self.temporary.file.clone()
+    }
+
+    /// Returns a reader of what is written. The writer must not be reset afterwards.
+    pub(crate) fn follow(&self) -> GrowingBlob {
+        GrowingBlob { file: self.file(), written: self.followers.subscribe() }
     }
 
     /// Removes the data, even if the download could be resumed.
