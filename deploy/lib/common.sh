@@ -97,7 +97,7 @@ provide_quick_programs() {
         only_functions=yes bash -c '. "$0" && copy_programs "$@"' "$root_dir/deploy/install.sh" \
             "$release" "$root_dir/target/quick" "wharf-*-$(uname -m).tar.gz" && return
     fi
-    print_step "Building the programs without optimisation. On 2 cores, the first build takes about 10 minutes"
+    print_step "Building the programs without optimisation. On 2 cores, the first build takes 5 to 10 minutes"
     build_programs quick
 }
 
