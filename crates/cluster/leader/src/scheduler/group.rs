@@ -51,6 +51,8 @@ pub(super) struct Group<'a> {
     pub(super) precedence: i32,
     pub(super) turn: Turn,
     now: Timestamp,
+    /// Whether any node is cordoned. Only tasks without another node need to know.
+    has_cordon: OnceCell<bool>,
 }
 
 /// Position of a group among those with the same precedence.
@@ -95,7 +97,17 @@ impl<'a> Group<'a> {
         } else {
             Turn::Other
         };
-        let mut group = Group { state, service, version, template, has_replacements, precedence, turn, now };
+        let mut group = Group {
+            state,
+            service,
+            version,
+            template,
+            has_replacements,
+            precedence,
+            turn,
+            now,
+            has_cordon: OnceCell::new(),
+        };
         if claims::precedes_all_priorities(&group) {
             group.precedence = i32::MAX;
         }
@@ -234,6 +246,10 @@ impl<'a> Group<'a> {
             }
         };
         best.or_else(|| self.place_in_reserve(view, task)).or_else(|| {
+            let find_cordon = || self.state.nodes().any(|node| node.availability == Availability::Cordoned);
+            if !*self.has_cordon.get_or_init(find_cordon) {
+                return None;
+            }
             let mut own =
                 self.state.list_own_nodes(candidate).into_iter().filter(|node| self.is_cordoned(*node));
             own.find_map(|node| view.place_task_on(node, task.id, candidate))
