@@ -11,7 +11,10 @@ pub use data_images::list_data_images;
 pub use notes::{SOCKET_WARNING, has_unlimited_socket};
 
 use crate::releases::find_rolled_back_build;
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    borrow::Cow,
+    collections::{BTreeMap, BTreeSet},
+};
 use wharf_model::{ServiceName, ServiceSpec, StackSpec, strip_digest};
 use wharf_replicated::state::State;
 use wharf_units::CommandLine;
@@ -120,9 +123,8 @@ impl KeptImage {
 /// Returns the images that the services of `spec` keep. `spec` must be ready for `Command::ApplyStack`.
 #[must_use]
 pub fn choose_kept_images(state: &State, spec: &StackSpec, intent: &Intent) -> Vec<KeptImage> {
-    let mut kept = BTreeMap::new();
-    let mut spec = spec.clone();
-    for (name, wanted) in &mut spec.services {
+    let mut kept: BTreeMap<String, KeptImage> = BTreeMap::new();
+    for (name, wanted) in &spec.services {
         let service = ServiceName::new(&spec.name, name);
         let commit = intent.commit.as_deref();
         if intent.avoids_rolled_back_build(name, wanted)
@@ -133,11 +135,16 @@ pub fn choose_kept_images(state: &State, spec: &StackSpec, intent: &Intent) -> V
                 Some(_) => KeepReason::RolledBackCommit { release: build.release },
                 None => KeepReason::for_rolled_back_tag(wanted),
             };
-            wanted.template.container.image.clone_from(&build.present);
             kept.insert(name.clone(), KeptImage { service, image: build.present, reason });
         }
     }
     // The builds come first, because a service that keeps its build no longer changes.
+    let mut spec = Cow::Borrowed(spec);
+    for (name, build) in &kept {
+        if let Some(wanted) = spec.to_mut().services.get_mut(name) {
+            wanted.template.container.image.clone_from(&build.image);
+        }
+    }
     for (name, image) in list_data_images(state, &spec) {
         if intent.avoids_new_data_image(&name) {
             let service = ServiceName::new(&spec.name, &name);

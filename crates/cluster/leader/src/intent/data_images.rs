@@ -18,6 +18,9 @@ use wharf_replicated::{
 /// Returns the images that services should keep because of data, by their names within the stack.
 #[must_use]
 pub fn list_data_images(state: &State, spec: &StackSpec) -> BTreeMap<String, String> {
+    if !may_have_data(state, spec) {
+        return BTreeMap::new();
+    }
     let command = Command::ApplyStack { spec: spec.clone(), expected_version: None };
     // The plan reports why a spec is rejected.
     let Ok(events) = derive_events(state, &command) else { return BTreeMap::new() };
@@ -50,6 +53,15 @@ pub fn list_data_images(state: &State, spec: &StackSpec) -> BTreeMap<String, Str
         }
     }
     kept
+}
+
+/// Returns whether a service of the stack may mount data before or after the change.
+fn may_have_data(state: &State, spec: &StackSpec) -> bool {
+    let has_mounts = |spec: &ServiceSpec| !spec.template.container.mounts.is_empty();
+    let mut image_mounts = state.volumes().filter_map(|volume| volume.image_mount.as_deref());
+    spec.services.values().any(has_mounts)
+        || state.services().any(|service| *service.name.stack == *spec.name && has_mounts(&service.spec))
+        || image_mounts.any(|mount| *mount.service.stack == *spec.name)
 }
 
 /// Returns the image with the tag of `wanted` that belongs to the data which a service is going to write.
