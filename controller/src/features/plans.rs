@@ -208,7 +208,9 @@ async fn create_plan(
         if !matches!(change, Change::Rollback(_)) {
             plan.notes.extend(notes::describe_rolled_back_builds(state, &spec));
         }
-        points::add_to_plan(state, &spec.name, &command, &mut plan);
+        if let Some(point) = &preview.point {
+            points::add_to_plan(state, &spec.name, point, &mut plan);
+        }
         let placements = preview.placements.iter().map(|task| (&task.service, task.slot, task.node));
         add_node_effects(state, &spec, placements, &mut data_effects);
         if matches!(change, Change::Rollback(_)) {

@@ -3,14 +3,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use wharf_leader::releases::points::{ReturnPlan, can_back_up, preview_point};
+use wharf_leader::releases::points::{ReturnPlan, can_back_up};
 use wharf_model::{DataId, Gap, PointStep, Progress, ReleaseOutcome, RestorePoint};
 use wharf_proto::{
     point_text::name_data,
     remarks::NoteKind,
     v1::{DataReturn, PlanStackResponse, PlannedNote, PlannedPoint},
 };
-use wharf_replicated::{command::Command, state::State};
+use wharf_replicated::state::State;
 use wharf_units::format_bytes;
 
 /// Returns the names of volumes and paths, each once.
@@ -18,9 +18,8 @@ pub fn to_names<'a>(data: impl Iterator<Item = &'a DataId>) -> Vec<String> {
     Vec::from_iter(BTreeSet::from_iter(data.map(|data| data.as_str().to_owned())))
 }
 
-/// Adds the point of the release that `command` would make.
-pub(super) fn add_to_plan(state: &State, stack: &str, command: &Command, plan: &mut PlanStackResponse) {
-    let Some(point) = preview_point(state, command) else { return };
+/// Adds the point of the release that a change would make.
+pub(super) fn add_to_plan(state: &State, stack: &str, point: &RestorePoint, plan: &mut PlanStackResponse) {
     let entries = point.data.iter().map(|entry| &entry.data);
     let gaps = point.gaps.iter().map(|(data, gap)| (data.as_str().to_owned(), name_gap(*gap).to_owned()));
     let mut planned = PlannedPoint {
@@ -32,7 +31,7 @@ pub(super) fn add_to_plan(state: &State, stack: &str, command: &Command, plan: &
         gap_warnings: Vec::new(),
     };
     if !planned.is_return {
-        let text = describe_update(state, &point, &planned.data);
+        let text = describe_update(state, point, &planned.data);
         if point.gaps.is_empty() {
             plan.notes.push(PlannedNote::note(NoteKind::Rollout, stack, text));
         } else {

@@ -43,11 +43,11 @@ pub use taken_ports::{check_taken_ports, describe_taken_ports};
 pub use wharf_model::note::{Note, NoteKind, Severity};
 pub use wharf_replicated::diff::{Difference, diff_specs, diff_templates};
 
-use crate::scheduler::explain_no_eligible_node;
+use crate::{releases::points::find_planned_point, scheduler::explain_no_eligible_node};
 use changes::{collect_changes, collect_object_changes};
 use simulation::simulate;
 use std::{collections::BTreeSet, sync::Arc};
-use wharf_model::{Mode, Service, ServiceName, Slot, StackSpec, Task, TaskState, ids::NodeId};
+use wharf_model::{Mode, RestorePoint, Service, ServiceName, Slot, StackSpec, Task, TaskState, ids::NodeId};
 use wharf_replicated::{
     command::Command,
     current_tasks::CurrentTasks,
@@ -75,6 +75,8 @@ pub struct Preview {
     pub notes: Vec<Note>,
     /// Services whose tasks are replaced, because a volume gets or loses its standby.
     pub standby_restarts: Vec<ServiceName>,
+    /// Restore point of the new release.
+    pub point: Option<Arc<RestorePoint>>,
 }
 
 /// Tasks of a service that would have no node.
@@ -168,7 +170,7 @@ pub fn preview_command(
     is_abandoned: &dyn Fn() -> bool,
 ) -> Result<Option<Preview>, Rejection> {
     let events = derive_events(state, &create(spec.clone()))?;
-    let after = simulate(state, spec, create, is_abandoned)?;
+    let after = simulate(state, spec, &events, create, is_abandoned)?;
     Ok(after.map(|after| compare_states(state, &after, spec, &events)))
 }
 
@@ -178,7 +180,8 @@ pub fn preview_command(
 /// When the command would be rejected.
 pub fn predict_state(state: &State, spec: &StackSpec) -> Result<State, Rejection> {
     let create = |spec| Command::ApplyStack { spec, expected_version: None };
-    Ok(simulate(state, spec, create, /* is_abandoned */ &|| false)?.unwrap_or_else(|| state.clone()))
+    let events = derive_events(state, &create(spec.clone()))?;
+    Ok(simulate(state, spec, &events, create, /* is_abandoned */ &|| false)?.unwrap_or_else(|| state.clone()))
 }
 
 /// Returns the effects of a command with these events, whose simulation has led to `after`.
@@ -188,6 +191,7 @@ fn compare_states(state: &State, after: &State, spec: &StackSpec, events: &[Even
         changes: collect_changes(state, spec, events),
         objects: collect_object_changes(state, events),
         preempted: list_preempted(state, after),
+        point: find_planned_point(events),
         ..Preview::default()
     };
     for service in after.services_of(&spec.name) {

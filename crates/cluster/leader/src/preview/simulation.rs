@@ -14,6 +14,7 @@ use wharf_model::{
 use wharf_replicated::{
     command::{Command, Envelope, TaskReport},
     event::Event,
+    handlers::derive_events,
     sleep::{create_wake, find_needed},
     state::{Rejection, State, apply, dependency},
 };
@@ -28,18 +29,21 @@ const MAX_ROUNDS: usize = 1_000;
 const MAX_COUNTED_SERVICES: usize = 10;
 
 /// Returns the state after the command that `create` makes of `spec`, and everything that follows. Returns
-/// `None` once `is_abandoned` says that nobody waits for the result.
+/// `None` once `is_abandoned` says that nobody waits for the result. `events` are those of the command.
 ///
 /// # Errors
 /// When the command is rejected.
 pub(super) fn simulate(
     state: &State,
     spec: &StackSpec,
+    events: &[Event],
     create: impl Fn(StackSpec) -> Command,
     is_abandoned: &dyn Fn() -> bool,
 ) -> Result<Option<State>, Rejection> {
-    let mut applied = state.clone();
-    execute(&mut applied, state.now(), create(limit_batches(spec)))?;
+    let mut applied = match limit_batches(spec) {
+        Some(limited) => state.with_events(&derive_events(state, &create(limited))?),
+        None => state.with_events(events),
+    };
     skip_point(&mut applied, &spec.name);
     let run = |chains: &Chains| {
         let mut copy = applied.clone();
@@ -230,18 +234,18 @@ pub(super) fn execute(state: &mut State, at: Timestamp, command: Command) -> Res
     state.execute(&Envelope { at, request: None, command, audit: None }).0.map(|_| ())
 }
 
-/// Returns `spec` with update settings that need at most [`MAX_BATCHES`] batches.
-fn limit_batches(spec: &StackSpec) -> StackSpec {
-    let mut spec = spec.clone();
-    for service in spec.services.values_mut() {
+/// Returns `spec` with update settings that need at most [`MAX_BATCHES`] batches, or `None` if it has them.
+fn limit_batches(spec: &StackSpec) -> Option<StackSpec> {
+    let mut limited: Option<StackSpec> = None;
+    for (name, service) in &spec.services {
+        let Mode::Replicated { replicas } = service.mode else { continue };
+        let needed = replicas.div_ceil(MAX_BATCHES);
         // With a parallelism of 0, all tasks are updated in one batch.
-        if let Mode::Replicated { replicas } = service.mode
-            && service.update.parallelism > 0
-        {
-            service.update.parallelism = service.update.parallelism.max(replicas.div_ceil(MAX_BATCHES));
+        if (1..needed).contains(&service.update.parallelism) {
+            limited.get_or_insert_with(|| spec.clone()).services.get_mut(name)?.update.parallelism = needed;
         }
     }
-    spec
+    limited
 }
 
 /// Returns the reports of agents that do at once what they are asked: prepare, run or stop their tasks.

@@ -30,13 +30,20 @@ use wharf_replicated::{
 /// Returns the point of the release that `command` would make.
 #[must_use]
 pub fn preview_point(state: &State, command: &Command) -> Option<Arc<RestorePoint>> {
+    find_planned_point(&derive_events(state, command).ok()?)
+}
+
+/// Returns the point of the release that the events of a command make.
+pub(crate) fn find_planned_point(events: &[Event]) -> Option<Arc<RestorePoint>> {
     let mut release = None;
-    derive_events(state, command).ok()?.into_iter().find_map(|event| match event {
+    events.iter().find_map(|event| match event {
         Event::ReleaseBegan { stack, release: began } => {
             release = Some((stack, began.number));
             None
         }
-        Event::PointChanged { stack, number, point } => (release == Some((stack, number))).then_some(point),
+        Event::PointChanged { stack, number, point } => {
+            (release == Some((stack, *number))).then(|| Arc::clone(point))
+        }
         _ => None,
     })
 }

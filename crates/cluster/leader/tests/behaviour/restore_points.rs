@@ -125,7 +125,7 @@ fn list_outcomes(world: &World) -> Vec<ReleaseOutcome> {
 fn plan_update(adapt: impl Fn(StackSpec) -> StackSpec) -> Option<Arc<RestorePoint>> {
     let mut world = create_world(2);
     apply(&mut world, adapt(create_wiki("wiki:1")));
-    preview_point(&world.state, &to_command(adapt(create_wiki("wiki:2"))))
+    wharf_leader::preview::preview(&world.state, &adapt(create_wiki("wiki:2"))).unwrap().point
 }
 
 #[test]
