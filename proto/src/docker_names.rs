@@ -97,6 +97,16 @@ pub fn service_name(full_name: &str) -> String {
     }
 }
 
+/// Returns the full names that Docker's clients see as `name`. Each `_` may be the end of a stack's name.
+#[must_use]
+pub fn list_full_names(name: &str) -> Vec<String> {
+    let ends =
+        name.match_indices('_').map(|(end, _)| end).take_while(|end| *end <= crate::limits::MAX_NAME_LENGTH);
+    let in_stacks = ends.map(|end| format!("{}/{}", &name[..end], &name[end + 1..]));
+    let names = in_stacks.chain([format!("{DEFAULT_STACK}/{name}")]);
+    names.filter(|full_name| service_name(full_name) == name).collect()
+}
+
 /// Returns the stack of the service with this full name, unless clients of Docker created the service without
 /// a stack.
 pub fn stack_namespace(full_name: &str) -> Option<&str> {

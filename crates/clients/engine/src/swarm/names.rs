@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use wharf_model::RUN_STACK;
 pub(super) use wharf_model::expand::NAMESPACE_LABEL;
 use wharf_proto::docker_names::DEFAULT_STACK;
-pub(crate) use wharf_proto::docker_names::{service_name, stack_namespace};
+pub(crate) use wharf_proto::docker_names::{list_full_names, service_name, stack_namespace};
 
 /// Returns the full name for a new service. If its name starts with the stack in its label, the service is in
 /// this stack: `shop_web` becomes `shop/web`. All other services are in the stack `docker`, also services
@@ -50,6 +50,12 @@ mod tests {
         }
         assert_eq!((stack_namespace("docker/web"), stack_namespace("shop/web")), (None, Some("shop")));
         assert!(is_run("run/web") && !is_run("running/web"));
+    }
+
+    #[test]
+    fn a_name_can_be_in_several_stacks() {
+        assert_eq!(list_full_names("my_shop_web"), ["my/shop_web", "my_shop/web", "docker/my_shop_web"]);
+        assert_eq!(list_full_names("docker_web"), ["docker/docker_web"]);
     }
 
     proptest! {

@@ -73,6 +73,11 @@ impl References {
         Self::read_selected(engine, list_request(Kind::Network), names).await
     }
 
+    /// Like [`References::read`], for callers that need no virtual IPs.
+    pub(super) async fn read_without_members(engine: &Engine, names: FileNames) -> Result<Self, ApiError> {
+        Self::read_selected(engine, GetRequest { brief: true, ..list_request(Kind::Network) }, names).await
+    }
+
     /// Reads the references of one service. Clients inspect each service of a list in turn, so the other
     /// members of the networks are left out.
     pub(super) async fn read_for(engine: &Engine, service: &v1::Service) -> Result<Self, ApiError> {

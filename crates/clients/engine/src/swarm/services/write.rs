@@ -29,7 +29,7 @@ use crate::{
     swarm::{
         change::{self, Context},
         check_version, describe, images,
-        names::{full_name, service_name, stack_namespace},
+        names::{full_name, list_full_names, service_name, stack_namespace},
         old_clients::keep_newer_settings,
         references::{FileNames, References},
         schema::{ContainerSpec, ServiceSpec},
@@ -42,8 +42,7 @@ pub(super) async fn create(engine: &Arc<Engine>, mut call: Call) -> Reply {
     if posted.name.is_empty() {
         posted.name = format!("service-{}", ids::short(&ids::random_id()));
     }
-    let services = super::read(engine, Vec::new()).await?;
-    if services.iter().any(|service| !service.removing && service_name(&service.name) == posted.name) {
+    if is_name_taken(engine, &posted.name).await? {
         return Err(ApiError::conflict(format!(
             "name conflicts with an existing object: service {} already exists",
             posted.name
@@ -57,6 +56,20 @@ pub(super) async fn create(engine: &Arc<Engine>, mut call: Call) -> Reply {
     warnings.extend(remarks);
     jobs.apply(engine).await?;
     reply::json(StatusCode::CREATED, &json!({ "ID": service_id(&created), "Warnings": warnings }))
+}
+
+/// Returns whether Docker's clients see a service with this name. `docker stack deploy` asks once for each
+/// service, so the others are not read.
+async fn is_name_taken(engine: &Engine, name: &str) -> Result<bool, ApiError> {
+    // One unknown name fails a whole request, so each name has its own.
+    for candidate in list_full_names(name) {
+        match super::read(engine, vec![candidate]).await {
+            Ok(services) if services.iter().any(|service| !service.removing) => return Ok(true),
+            Err(error) if error.status != StatusCode::NOT_FOUND => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(false)
 }
 
 pub(super) async fn update(engine: &Arc<Engine>, mut call: Call, name: &str) -> Reply {
@@ -102,7 +115,7 @@ async fn convert(
 ) -> Result<ConvertedService, ApiError> {
     let mut names = FileNames::of(service);
     names.add(&posted);
-    let references = References::read(engine, names).await?;
+    let references = References::read_without_members(engine, names).await?;
     change::set_network_ids(&mut posted, &references)?;
     // `docker stack deploy` omits the default endpoint mode. It is filled in, because tools such as Traefik
     // read it.
