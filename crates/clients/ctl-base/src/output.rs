@@ -19,9 +19,15 @@ pub use lines::{clean_lines, print_exact, print_json_line, print_line, print_nam
 pub use style::{Ink, Style};
 pub use table::{Layout, Table, hide_headers};
 
-use std::io::{IsTerminal, stdout};
+use std::{
+    io::{IsTerminal, stdout},
+    sync::LazyLock,
+};
+
+/// True if standard output is a terminal. Each line needs the answer, which costs a system call.
+static IS_TERMINAL: LazyLock<bool> = LazyLock::new(|| stdout().is_terminal());
 
 /// Returns whether to use colours: on a terminal, unless `NO_COLOR` is set.
 pub fn use_colours() -> bool {
-    stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
+    *IS_TERMINAL && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
 }

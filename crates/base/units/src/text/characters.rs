@@ -1,5 +1,10 @@
 //! Decides which characters a reader cannot see.
 
+/// Returns whether a text has only visible ASCII and spaces. Most texts do, and need no cleaning.
+pub(super) fn is_plain(text: &str) -> bool {
+    text.bytes().all(|byte| matches!(byte, b' '..=b'~'))
+}
+
 /// Returns whether a character controls the terminal, has no shape, or only looks like a space.
 pub(super) fn is_invisible(c: char) -> bool {
     if c.is_ascii() {

@@ -1,12 +1,15 @@
 //! Cleans the output of a program, for quoting it in a message.
 
-use super::characters::is_invisible_after;
+use super::characters::{is_invisible_after, is_plain};
 use std::{iter::Peekable, str::Chars};
 
 /// Returns a program's output without escape sequences, such as colours and titles, and without direction
 /// marks and other invisible characters. Line breaks and tabs stay.
 #[must_use]
 pub fn clean_output(text: &str) -> String {
+    if is_plain(text) {
+        return text.to_owned();
+    }
     let mut plain = String::with_capacity(text.len());
     let mut chars = text.chars().peekable();
     while let Some(c) = chars.next() {
@@ -27,6 +30,9 @@ pub fn clean_output(text: &str) -> String {
 /// Returns a program's output like [`clean_output`], but on one line. Spaces within its lines stay.
 #[must_use]
 pub fn clean_output_line(text: &str) -> String {
+    if is_plain(text) {
+        return text.trim().to_owned();
+    }
     let plain = clean_output(text).replace('\t', " ");
     plain.lines().map(str::trim).filter(|line| !line.is_empty()).collect::<Vec<_>>().join(" ")
 }
@@ -77,5 +83,7 @@ mod tests {
     #[test]
     fn a_line_keeps_the_spaces_in_names() {
         assert_eq!(clean_output_line(" no file 'a  b'\r\n\n\tat\tmain\n"), "no file 'a  b' at main");
+        assert_eq!(clean_output_line(" a  b~ "), "a  b~");
+        assert_eq!(clean_output_line("a\x7f"), "a");
     }
 }

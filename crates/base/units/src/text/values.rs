@@ -1,6 +1,6 @@
 //! Escapes what is invisible in values, in names, and in the messages that contain them.
 
-use super::characters::{is_invisible, is_invisible_after};
+use super::characters::{is_invisible, is_invisible_after, is_plain};
 
 /// Start of the further lines of a message.
 const INDENT: &str = "  ";
@@ -9,6 +9,9 @@ const INDENT: &str = "  ";
 /// `\n` and `\u{202e}`. Backslashes stay too, so use [`quote_value`] where a reader compares values.
 #[must_use]
 pub fn escape_value(value: &str) -> String {
+    if is_plain(value) {
+        return value.to_owned();
+    }
     let mut text = String::with_capacity(value.len());
     for c in value.chars() {
         if is_invisible_after(&text, c) {
@@ -49,6 +52,9 @@ pub fn quote_value(value: &str) -> String {
 /// and the output of programs, so colours are removed, and everything else that is invisible is escaped.
 #[must_use]
 pub fn clean_message_line(message: &str) -> String {
+    if is_plain(message) {
+        return message.to_owned();
+    }
     let mut parts = message.split("\x1b[");
     let mut plain = parts.next().unwrap_or_default().to_owned();
     for part in parts {

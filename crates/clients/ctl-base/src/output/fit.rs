@@ -11,11 +11,11 @@
 //! width.
 
 use super::{
+    IS_TERMINAL,
     advice::find_commands,
     cells::{measure, take_end, take_start},
     table::clean_row,
 };
-use std::io::{IsTerminal, stdout};
 
 /// Width of the tables that people read, if standard output is not a terminal.
 pub const DEFAULT_WIDTH: usize = 100;
@@ -48,7 +48,7 @@ pub struct Grid {
 
 /// Returns the width of the terminal. Without one, returns the value of `COLUMNS`, if that is exported.
 pub fn find_terminal_width() -> Option<usize> {
-    if !stdout().is_terminal() {
+    if !*IS_TERMINAL {
         return std::env::var("COLUMNS").ok()?.parse().ok().filter(|width| *width > 0);
     }
     terminal_size::terminal_size().map(|(width, _)| usize::from(width.0))

@@ -52,10 +52,12 @@ pub fn clean_lines(text: &str, keeps_colours: bool) -> String {
     let text = note_commands(text);
     let mut clean = String::with_capacity(text.len());
     let mut start = 0;
-    for (index, found) in text.match_indices(['\n', '\t', '\x1b']) {
-        let kept = match found {
-            "\x1b" => find_colour(&text[index..]).filter(|_| keeps_colours),
-            _ => Some(found),
+    for (index, byte) in text.bytes().enumerate() {
+        let kept = match byte {
+            b'\n' => Some("\n"),
+            b'\t' => Some("\t"),
+            b'\x1b' => find_colour(&text[index..]).filter(|_| keeps_colours),
+            _ => None,
         };
         if let Some(kept) = kept {
             clean.extend([clean_message_line(&text[start..index]).as_str(), kept]);

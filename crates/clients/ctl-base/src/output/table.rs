@@ -186,9 +186,9 @@ impl Table {
             column.set_constraint(ColumnConstraint::UpperBoundary(convert(width)));
         }
         let mut text = String::new();
-        for (number, line) in table.to_string().lines().enumerate() {
+        for (number, line) in table.lines().enumerate() {
             // The first character of each line is the left padding of the first column.
-            text.extend([line.strip_prefix(' ').unwrap_or(line).trim_end(), "\n"]);
+            text.extend([line.strip_prefix(' ').unwrap_or(&line).trim_end(), "\n"]);
             // Each line after the headers is one row. A wrapped table has more lines than rows, but nothing
             // to print below them.
             if let Some(index) = number.checked_sub(usize::from(has_headers)) {
@@ -233,9 +233,9 @@ pub(super) fn clean_row(headers: &[impl AsRef<str>], cells: &mut [String]) {
 fn create_cells(row: &[String], layout: &Layout, has_colours: bool) -> Vec<Cell> {
     // Green is only used if no other cell of the row is red or yellow, because it would suggest that all is
     // well.
-    let is_well = row.iter().filter_map(|text| state_colour(text)).all(|colour| colour == Color::Green);
+    let is_well = || row.iter().filter_map(|text| state_colour(text)).all(|colour| colour == Color::Green);
     let create_cell = |text: &String| match state_colour(text)
-        .filter(|colour| has_colours && (is_well || *colour != Color::Green))
+        .filter(|colour| has_colours && (*colour != Color::Green || is_well()))
     {
         Some(colour) => Cell::new(text).fg(colour),
         None => Cell::new(text),
