@@ -300,17 +300,17 @@ pub(super) fn add_settings(
     notation: Notation,
     settings: &mut Settings,
 ) {
+    // Only the fields of an object are settings.
+    if let Value::Object(parts) = value {
+        for (key, part) in parts.iter().filter(|(_, part)| !part.is_null()) {
+            let path = if path.is_empty() { key.clone() } else { [path, ".", key.as_str()].concat() };
+            add_settings(names, &path, part, notation, settings);
+        }
+        return;
+    }
     let name = get_compose_name(names, path);
     let setting = match value {
         Value::Null => return,
-        // Only the fields of an object are settings.
-        Value::Object(parts) => {
-            for (key, part) in parts {
-                let path = if path.is_empty() { key.clone() } else { format!("{path}.{key}") };
-                add_settings(names, &path, part, notation, settings);
-            }
-            return;
-        }
         Value::Array(values) if !ORDERED.contains(&&*name) => {
             Setting::List(values.iter().map(|item| notation.format_item(item)).collect())
         }
@@ -329,7 +329,7 @@ pub(super) fn add_settings(
 fn get_compose_name(names: &[(&str, &str)], path: &str) -> String {
     for (prefix, replacement) in names {
         if let Some(rest) = path.strip_prefix(prefix) {
-            return format!("{replacement}{rest}");
+            return [*replacement, rest].concat();
         }
     }
     path.to_owned()
