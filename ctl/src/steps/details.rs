@@ -7,7 +7,7 @@ mod networks;
 
 use crate::{
     cli::Describe,
-    client::{Client, into_events, into_services, into_stacks, into_tasks, list_request},
+    client::{Client, into_events, into_networks, into_services, into_stacks, into_tasks, list_request},
     failure::{Failure, Result},
     names::{self, ResolvedName},
     output::{
@@ -76,7 +76,7 @@ async fn describe_object(client: &Client, kind: &Description, name: &str) -> Res
             let service = found.first().ok_or_else(missing)?;
             let own_tasks = GetRequest { service: service.name.clone(), ..list_request(Kind::Task) };
             let (networks, routes, tasks) = tokio::join!(
-                networks::list_networks(client, &found),
+                networks::list_networks(client, service),
                 list_routes(client, &service.owner),
                 client.get(&own_tasks)
             );
@@ -188,14 +188,17 @@ fn format_reservations(tasks: Vec<Object>) -> String {
 async fn describe_stack(client: &Client, name: &str) -> Result<String> {
     let named = GetRequest { names: vec![name.to_owned()], ..list_request(Kind::Stack) };
     let own_tasks = names::select_stack(Kind::Task, name.to_owned());
-    let (found, members, routes, tasks) = tokio::join!(
+    let own_services = names::select_stack(Kind::Service, name.to_owned());
+    let all_networks = list_request(Kind::Network);
+    let (found, services, networks, routes, tasks) = tokio::join!(
         client.get(&named),
-        list_services_and_networks(client, name),
+        client.get(&own_services),
+        client.get(&all_networks),
         list_routes(client, name),
         client.get(&own_tasks)
     );
     let stack = into_stacks(found?).into_iter().next().ok_or_else(|| Failure::missing(STACKS.name, name))?;
-    let (services, networks) = members?;
+    let (services, networks) = (into_services(services?), into_networks(networks?));
     let mut tasks_by_service: BTreeMap<String, Vec<Object>> = BTreeMap::new();
     for listed in tasks? {
         if let Some(object::Object::Task(task)) = &listed.object {
@@ -226,13 +229,6 @@ async fn describe_stack(client: &Client, name: &str) -> Result<String> {
         text.push_str(&describe_service(found, &networks, &routes, &tasks));
     }
     Ok(text)
-}
-
-/// Returns the services of a stack, and all networks if the services use any.
-async fn list_services_and_networks(client: &Client, stack: &str) -> Result<(Vec<Service>, Vec<Network>)> {
-    let services = into_services(client.get(&names::select_stack(Kind::Service, stack.to_owned())).await?);
-    let networks = networks::list_networks(client, &services).await?;
-    Ok((services, networks))
 }
 
 /// Returns the HTTP routes of a stack, or none if the request fails, as it does with controllers that do not

@@ -8,11 +8,9 @@ use crate::{
 use wharf_model::{PortMode, keywords::Keyword};
 use wharf_proto::v1::{ContainerSpec, Kind, Network, Port, Service};
 
-/// Returns all networks if any of the services uses one. Otherwise, none are requested.
-pub(super) async fn list_networks(client: &Client, services: &[Service]) -> Result<Vec<Network>> {
-    let has_network =
-        |service| container_spec(service).is_some_and(|container| !container.networks.is_empty());
-    if !services.iter().any(has_network) {
+/// Returns all networks if the service uses one. Otherwise, none are requested.
+pub(super) async fn list_networks(client: &Client, service: &Service) -> Result<Vec<Network>> {
+    if container_spec(service).is_none_or(|container| container.networks.is_empty()) {
         return Ok(Vec::new());
     }
     Ok(into_networks(client.get(&list_request(Kind::Network)).await?))
