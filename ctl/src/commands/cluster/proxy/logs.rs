@@ -9,7 +9,8 @@ use crate::{
         time::{format_exact_time, parse_time},
     },
 };
-use serde_json::Value;
+use serde::Deserialize;
+use serde_json::{Map, Value};
 use wharf_proto::{
     missing_nodes::describe_missing_nodes,
     proxy_log::MAX_LINES,
@@ -18,6 +19,33 @@ use wharf_proto::{
 
 /// Number of requests without `--since` and `--tail`.
 const DEFAULT_TAIL: u32 = 50;
+
+/// Request in the log of a node.
+struct Entry<'a> {
+    node: &'a str,
+    /// JSON object with all fields.
+    line: &'a str,
+    fields: ShownFields,
+}
+
+/// The fields of a line that the table shows. They are named as in Traefik's access log.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct ShownFields {
+    #[serde(rename = "StartUTC")]
+    start: String,
+    client_host: String,
+    request_method: String,
+    request_host: String,
+    request_path: String,
+    downstream_status: u32,
+    /// Nanoseconds.
+    duration: u64,
+    stack: String,
+    router_name: Option<String>,
+    task: String,
+    problem: Option<String>,
+}
 
 /// Prints the latest matching requests of all nodes, and says what the list lacks.
 ///
@@ -43,12 +71,12 @@ pub(super) async fn print_requests(client: &Client, args: ProxyLogs) -> Result<(
     // A controller of the previous release sends that many lines for each node.
     let entries = &entries[entries.len().saturating_sub(request.tail as usize)..];
     match args.output {
-        AuditFormat::Json => entries.iter().try_for_each(print_json_line)?,
+        AuditFormat::Json => entries.iter().try_for_each(print_all_fields)?,
         AuditFormat::Table if entries.is_empty() => eprintln!("no requests found"),
         AuditFormat::Table => print_line(render_table(entries).trim_end())?,
     }
     if log.truncated && args.tail.is_none_or(|tail| entries.len() < tail as usize) {
-        let oldest = entries.first().and_then(|entry| entry["StartUTC"].as_str());
+        let oldest = entries.first().map(|entry| entry.fields.start.as_str());
         let step = oldest.and_then(|time| parse_time(time).ok()).map_or_else(
             || "raise --tail".to_owned(),
             |millis| format!("add --until {}", format_exact_time(millis)),
@@ -68,38 +96,41 @@ fn report_missing_nodes(nodes: &[MissingNode], format: AuditFormat) -> Result<()
     Ok(())
 }
 
-/// Returns the requests of all nodes, by the time of their start. Each node sends lines of JSON, whose fields
-/// are named as in Traefik's access log. `Duration` is in nanoseconds.
-fn merge_entries(log: &ProxyLog) -> Vec<Value> {
+/// Returns the requests of all nodes, by the time of their start.
+fn merge_entries(log: &ProxyLog) -> Vec<Entry<'_>> {
     let mut entries = Vec::new();
     for (node, lines) in &log.nodes {
-        for mut entry in
-            lines.lines().filter_map(|line| serde_json::from_str::<serde_json::Map<String, Value>>(line).ok())
-        {
-            entry.insert("Node".to_owned(), node.as_str().into());
-            entries.push(Value::Object(entry));
+        for line in lines.lines() {
+            if let Ok(fields) = serde_json::from_str(line) {
+                entries.push(Entry { node, line, fields });
+            }
         }
     }
-    entries.sort_by(|one, other| one["StartUTC"].as_str().cmp(&other["StartUTC"].as_str()));
+    entries.sort_by(|one, other| one.fields.start.cmp(&other.fields.start));
     entries
 }
 
-fn render_table(entries: &[Value]) -> String {
+fn print_all_fields(entry: &Entry<'_>) -> Result<()> {
+    let Ok(mut fields) = serde_json::from_str::<Map<String, Value>>(entry.line) else { return Ok(()) };
+    fields.insert("Node".to_owned(), entry.node.into());
+    print_json_line(&fields)
+}
+
+fn render_table(entries: &[Entry<'_>]) -> String {
     let mut table =
         Table::new(&["TIME", "NODE", "CLIENT", "REQUEST", "STATUS", "MS", "ROUTE", "TASK", "PROBLEM"]);
-    for entry in entries {
-        let read = |name: &str| entry[name].as_str().unwrap_or_default().to_owned();
-        let request = format!("{} {}{}", read("RequestMethod"), read("RequestHost"), read("RequestPath"));
+    for Entry { node, fields, .. } in entries {
+        let request = format!("{} {}{}", fields.request_method, fields.request_host, fields.request_path);
         table.add_row(vec![
-            read("StartUTC"),
-            read("Node"),
-            read("ClientHost"),
-            request.chars().take(80).collect(),
-            entry["DownstreamStatus"].to_string(),
-            (entry["Duration"].as_u64().unwrap_or(0) / 1_000_000).to_string(),
-            entry["RouterName"].as_str().map(|name| format!("{}/{name}", read("Stack"))).unwrap_or_default(),
-            read("Task"),
-            read("Problem"),
+            fields.start.clone(),
+            (*node).to_owned(),
+            fields.client_host.clone(),
+            format!("{request:.80}"),
+            fields.downstream_status.to_string(),
+            (fields.duration / 1_000_000).to_string(),
+            fields.router_name.as_ref().map(|name| format!("{}/{name}", fields.stack)).unwrap_or_default(),
+            fields.task.clone(),
+            fields.problem.clone().unwrap_or_default(),
         ]);
     }
     table.render()
