@@ -2,6 +2,8 @@
 
 use std::io::{self, ErrorKind, Read};
 
+use encoding_rs::{DecoderResult, UTF_8};
+
 /// Size limit for a file that has no limit of its own, such as a token or a certificate.
 pub const MAX_TEXT_BYTES: usize = 1 << 20;
 
@@ -17,14 +19,17 @@ pub fn read_text(source: impl Read, max_bytes: usize) -> io::Result<String> {
     if bytes.len() > max_bytes {
         return Err(io::Error::new(ErrorKind::FileTooLarge, format!("it is longer than {max_bytes} bytes")));
     }
-    let (text, _, is_malformed) = encoding_rs::UTF_8.decode(&bytes);
-    if is_malformed {
-        let line =
-            text.chars().take_while(|c| *c != char::REPLACEMENT_CHARACTER).filter(|c| *c == '\n').count() + 1;
+    let mut decoder = UTF_8.new_decoder();
+    let capacity = decoder.max_utf8_buffer_length_without_replacement(bytes.len());
+    let mut text = String::with_capacity(capacity.ok_or(ErrorKind::FileTooLarge)?);
+    // This stops at the first invalid byte, so a binary file costs next to nothing.
+    let (result, _) = decoder.decode_to_string_without_replacement(&bytes, &mut text, /* last */ true);
+    if result != DecoderResult::InputEmpty {
+        let line = text.matches('\n').count() + 1;
         let message = format!("line {line} is not text in UTF-8 or UTF-16; save it as UTF-8");
         return Err(io::Error::new(ErrorKind::InvalidData, message));
     }
-    Ok(text.into_owned())
+    Ok(text)
 }
 
 #[cfg(test)]
@@ -51,6 +56,8 @@ mod tests {
     fn other_bytes_and_endless_input_are_refused() {
         let latin = read_text(b"a\nb: caf\xe9\n".as_slice(), 100).unwrap_err();
         assert_eq!(latin.to_string(), "line 2 is not text in UTF-8 or UTF-16; save it as UTF-8");
+        let after_replacement = read_text(b"\xef\xbf\xbd\n\n\xff\n".as_slice(), 100).unwrap_err();
+        assert!(after_replacement.to_string().starts_with("line 3 "), "{after_replacement}");
         assert_eq!(read_text(b"\xff\xfea\0b".as_slice(), 100).unwrap_err().kind(), ErrorKind::InvalidData);
         assert_eq!(read_text(io::repeat(b'x'), 100).unwrap_err().kind(), ErrorKind::FileTooLarge);
     }
