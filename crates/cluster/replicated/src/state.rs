@@ -164,8 +164,8 @@ pub struct State {
     file_versions: OrdMap<(FileKind, Arc<str>, Arc<str>), Arc<FileVersion>>,
     /// Stacks for which files of their Compose projects have been uploaded.
     projects: OrdMap<Arc<str>, ProjectRecord>,
-    /// Chunks and listings of these files, by stack and id.
-    project_contents: OrdMap<(Arc<str>, Arc<str>), Arc<ProjectContent>>,
+    /// Chunks and listings of these files, by stack and id. No inner map is empty.
+    project_contents: OrdMap<Arc<str>, OrdMap<Arc<str>, Arc<ProjectContent>>>,
     pub(crate) volumes: OrdMap<Arc<str>, Arc<Volume>>,
     /// Deleted volumes that nodes still keep, by id.
     pub(crate) deleted_volumes: OrdMap<u64, Arc<wharf_model::DeletedVolume>>,

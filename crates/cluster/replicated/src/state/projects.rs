@@ -50,14 +50,14 @@ impl State {
     /// Returns a chunk or a listing of a stack.
     #[must_use]
     pub fn project_content(&self, stack: &str, id: &str) -> Option<&Arc<ProjectContent>> {
-        self.project_contents.get(&(Arc::from(stack), Arc::from(id)))
+        self.project_contents.get(stack)?.get(id)
     }
 
     /// Returns whether a stack has a listing with all its chunks.
     #[must_use]
     pub fn has_project_files(&self, stack: &str, version: &str) -> bool {
-        self.project_content(stack, version)
-            .is_some_and(|listing| listing.parts.iter().all(|id| self.project_content(stack, id).is_some()))
+        let Some(contents) = self.project_contents.get(stack) else { return false };
+        contents.get(version).is_some_and(|listing| listing.parts.iter().all(|id| contents.contains_key(id)))
     }
 
     /// Returns all chunks and listings of a stack with their ids.
@@ -65,11 +65,7 @@ impl State {
         &'a self,
         stack: &str,
     ) -> impl Iterator<Item = (&'a Arc<str>, &'a Arc<ProjectContent>)> + use<'a> {
-        let stack: Arc<str> = stack.into();
-        self.project_contents
-            .range((stack.clone(), Arc::from(""))..)
-            .take_while(move |((other, _), _)| *other == stack)
-            .map(|((_, id), content)| (id, content))
+        self.project_contents.get(stack).into_iter().flatten()
     }
 
     pub(crate) fn projects(&self) -> &OrdMap<Arc<str>, ProjectRecord> {
@@ -131,25 +127,43 @@ fn list_needed_versions<'a>(state: &'a State, stack: &Arc<str>) -> Vec<&'a str> 
     versions
 }
 
+/// Returns the ids of a stack's contents that are neither the listing of a needed version, nor a chunk that
+/// such a listing names.
+fn list_unused(state: &State, stack: &Arc<str>) -> Vec<Arc<str>> {
+    let versions: BTreeSet<&str> = list_needed_versions(state, stack).into_iter().collect();
+    let ids: Vec<&Arc<str>> = state.project_contents_of(stack).map(|(id, _)| id).collect();
+    let mut is_named = vec![false; ids.len()];
+    for listing in versions.iter().filter_map(|version| state.project_content(stack, version)) {
+        // Parts are sorted like `ids`, and versions share most of them, so few parts need a search.
+        let mut next = 0;
+        for part in &listing.parts {
+            let found = if ids.get(next) == Some(&part) { Ok(next) } else { ids.binary_search(&part) };
+            if let Ok(index) = found {
+                is_named[index] = true;
+                next = index + 1;
+            }
+        }
+    }
+    let last = state.find_last_listing(stack);
+    let unnamed = ids.into_iter().zip(is_named).filter(|(_, is_named)| !is_named).map(|(id, _)| id.clone());
+    unnamed.filter(|id| !versions.contains(&**id) && last != Some(&**id)).collect()
+}
+
 /// Deletes the contents of a stack that nothing needs, unless they may belong to an upload in progress.
 pub(super) fn delete_unused(state: &mut State, stack: &Arc<str>) {
     let Some(record) = state.projects.get(stack) else { return };
     if record.uploaded.is_some_and(|time| state.now.duration_since(time) < UPLOAD_LIFETIME) {
         return;
     }
-    // The record is written back below. The needed contents are the listings of the needed versions, and the
-    // chunks that these name.
+    // The record is written back below.
     let mut record = record.clone();
-    let versions: BTreeSet<&str> = list_needed_versions(state, stack).into_iter().collect();
-    let listings = versions.iter().filter_map(|version| state.project_content(stack, version));
-    let parts: BTreeSet<&str> = listings.flat_map(|listing| &listing.parts).map(|id| &**id).collect();
-    let ids = state.project_contents_of(stack).map(|(id, _)| id.clone());
-    let last = state.find_last_listing(stack);
-    let unused: Vec<Arc<str>> =
-        ids.filter(|id| !versions.contains(&**id) && !parts.contains(&**id) && last != Some(&**id)).collect();
-    for id in unused {
-        if let Some(content) = state.project_contents.remove(&(stack.clone(), id)) {
+    let unused = list_unused(state, stack);
+    if let Some(contents) = state.project_contents.get_mut(stack) {
+        for content in unused.iter().filter_map(|id| contents.remove(id)) {
             record.bytes = record.bytes.saturating_sub(content.measure());
+        }
+        if contents.is_empty() {
+            state.project_contents.remove(stack);
         }
     }
     record.uploaded = None;
@@ -168,7 +182,8 @@ impl Domain for Projects {
         match event {
             Event::ProjectContentsStored { stack, contents } => {
                 for (id, content) in contents {
-                    state.project_contents.insert((stack.clone(), id.clone()), content.clone());
+                    let stored = state.project_contents.entry(stack.clone()).or_default();
+                    stored.insert(id.clone(), content.clone());
                 }
                 let record = state.projects.entry(stack.clone()).or_default();
                 record.bytes += measure(contents);

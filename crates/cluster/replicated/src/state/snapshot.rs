@@ -300,8 +300,10 @@ impl State {
             .chain(
                 projects.iter().map(|(stack, record)| SnapshotItem::Project(stack.clone(), record.clone())),
             )
-            .chain(project_contents.iter().map(|((stack, id), content)| {
-                SnapshotItem::ProjectContent(stack.clone(), id.clone(), content.clone())
+            .chain(project_contents.iter().flat_map(|(stack, contents)| {
+                contents.iter().map(move |(id, content)| {
+                    SnapshotItem::ProjectContent(stack.clone(), id.clone(), content.clone())
+                })
             }))
             .chain(volumes.values().cloned().map(SnapshotItem::Volume))
             .chain(deleted_volumes.values().cloned().map(SnapshotItem::DeletedVolume))
@@ -358,7 +360,7 @@ impl State {
             }
             SnapshotItem::Project(stack, record) => drop(self.projects.insert(stack, record)),
             SnapshotItem::ProjectContent(stack, id, content) => {
-                self.project_contents.insert((stack, id), content);
+                self.project_contents.entry(stack).or_default().insert(id, content);
             }
             SnapshotItem::Volume(volume) => self.restore_volume(volume),
             SnapshotItem::DeletedVolume(record) => self.store_deleted_volume(record),
