@@ -48,6 +48,9 @@ impl Runner {
         }
         let Some(started) = &self.started else { return };
         let pid = started.pid;
+        if lacks_sockets(pid) {
+            return;
+        }
         let own_sockets =
             tokio::task::spawn_blocking(move || list_own_sockets(pid)).await.unwrap_or_default();
         let own_sockets = own_sockets.as_ref();
@@ -69,6 +72,13 @@ impl Runner {
             sleep(REQUEST_POLL_INTERVAL).await;
         }
     }
+}
+
+/// Returns whether the network namespace of a process has no socket at all, so that no client can be served.
+/// Unlike the tables of connections, this counter costs the kernel no search.
+fn lacks_sockets(pid: i32) -> bool {
+    fs::read_to_string(format!("/proc/{pid}/net/sockstat"))
+        .is_ok_and(|counters| counters.starts_with("sockets: used 0\n"))
 }
 
 /// Returns the inodes of the sockets of a container in the node's network, and `None` for other containers.
@@ -147,6 +157,19 @@ mod tests {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let inode = fs::metadata(format!("/proc/self/fd/{}", listener.as_raw_fd())).unwrap().ino();
         assert!(list_own_sockets(std::process::id().try_into().unwrap()).unwrap().contains(&inode));
+    }
+
+    #[test]
+    fn a_network_needs_draining_once_it_has_a_socket() {
+        wharf_runtime::namespace_thread::run_on_new_thread(|| {
+            nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET)?;
+            let thread = nix::unistd::gettid().as_raw();
+            assert!(lacks_sockets(thread));
+            let socket = std::net::UdpSocket::bind("0.0.0.0:0");
+            assert!(!lacks_sockets(thread));
+            socket.map(drop)
+        })
+        .unwrap();
     }
 
     #[test]
