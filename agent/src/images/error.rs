@@ -124,7 +124,7 @@ impl From<BundleError> for UserImageError {
 impl From<LayerError> for UserImageError {
     fn from(error: LayerError) -> Self {
         match error {
-            LayerError::BadArchive(..) => UserImageError::invalid(error),
+            LayerError::BadArchive(..) | LayerError::BadStream(_) => UserImageError::invalid(error),
             LayerError::Bundle(error) => error.into(),
             error => UserImageError::internal(error),
         }

@@ -1,8 +1,7 @@
 //! Archives that clients of the Docker Engine API send or receive: images (`docker load` and `save`), and
 //! root file systems (`docker import`).
 
-use std::fs::File;
-use std::io::{self, Write};
+use std::io::Write;
 
 use jiff::Timestamp;
 use wharf_build::change_config;
@@ -91,22 +90,11 @@ impl Action<'_> {
             created: Some(Timestamp::now().to_string()),
             comment: Some(request.message).filter(|message| !message.is_empty()),
         };
-        let images = self.builder.images().clone();
-        let directory = tokio::task::spawn_blocking(move || images.create_temporary_directory()).await;
-        let directory = directory.map_err(UserImageError::internal)??;
-        // The archive is stored first, and then imported from the file.
-        let path = directory.path().join("rootfs");
-        let file_path = path.clone();
-        let stored = client.receive_input(|mut archive| {
-            tokio::task::spawn_blocking(move || io::copy(&mut archive, &mut File::create(file_path)?))
-        });
-        // The three errors come from the client's connection, from the blocking thread, and from writing the
-        // file.
-        stored.await?.map_err(UserImageError::internal)?.map_err(UserImageError::internal)?;
         let images = self.builder.images();
         // The import needs a name. The names for users are added below.
-        let image = images.import(ImportSource::Tar(path), spec, &create_temporary_name()).await?;
-        drop(directory);
+        let name = create_temporary_name();
+        let import = |archive| images.import(ImportSource::TarStream(archive), spec, &name);
+        let image = client.receive_input(import).await??;
         self.images.add(&image, &names).await?;
         self.images.find(&image.config_digest.to_string()).await
     }

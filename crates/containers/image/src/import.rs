@@ -7,7 +7,7 @@ pub(crate) mod directory;
 
 use std::fs::File;
 use std::io::{self, Read, Write};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use crate::create::{LayerWriter, start_layer, store_image_documents, store_layer};
@@ -22,6 +22,7 @@ use crate::formats::platform::Platform;
 use crate::formats::reference::ImageName;
 use crate::images::{Images, ImagesError, SharedStores};
 use crate::registry::{Credentials, EarlyUpload};
+use crate::rootfs::file_copy::ChunkReader;
 use crate::rootfs::layers::{CreatedLayer, LayerError};
 use crate::rootfs::unpack::{UnpackError, check_name};
 use crate::storage::content::BlobWriter;
@@ -29,10 +30,12 @@ use crate::storage::pins::PinGuard;
 use crate::storage::store::ImageRecord;
 
 /// Source of a root filesystem.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug)]
 pub enum ImportSource {
     /// Tar archive, which can be compressed. Its content is used unchanged.
     Tar(PathBuf),
+    /// Such an archive that is still arriving.
+    TarStream(ChunkReader),
     /// Directory. File times are set to 1970.
     Directory {
         /// Directory that becomes `/`.
@@ -125,7 +128,7 @@ impl Images {
         let created = tokio::task::spawn_blocking(move || {
             // The pins protect the new content from garbage collection until the record is stored.
             let mut pinned = images.inner.pins.new_guard();
-            let mut record = create_image(&images.inner, blob, &source, spec, name, &mut pinned)?;
+            let mut record = create_image(&images.inner, blob, source, spec, name, &mut pinned)?;
             // The layer is unpacked below, before the record is stored. Only an agent has a store of unpacked
             // layers (`snapshots`). On a client, `unpack` does nothing.
             record.unpacked = images.inner.snapshots.is_some();
@@ -151,16 +154,20 @@ impl Images {
 fn create_image(
     inner: &SharedStores,
     blob: BlobWriter,
-    source: &ImportSource,
+    source: ImportSource,
     spec: ImportSpec,
     name: ImageName,
     pinned: &mut PinGuard,
 ) -> Result<ImageRecord, LayerError> {
     let mut layer = start_layer(inner, blob)?;
     match source {
-        ImportSource::Tar(path) => copy_archive(path, &mut layer)?,
+        ImportSource::Tar(path) => {
+            let file = File::open(&path).context("open", &path)?;
+            copy_archive(inner, file, &mut layer, |cause| LayerError::BadArchive(path, cause))?;
+        }
+        ImportSource::TarStream(stream) => copy_archive(inner, stream, &mut layer, LayerError::BadStream)?,
         ImportSource::Directory { path, owner } => {
-            directory::archive(path, *owner, Times::Epoch, &mut layer)?;
+            directory::archive(&path, owner, Times::Epoch, &mut layer)?;
         }
     }
     // The empty list means that there are no layers below this one.
@@ -181,26 +188,30 @@ fn create_image(
 }
 
 /// Copies an archive unchanged and checks it, so that an invalid archive fails here and not on a node.
-fn copy_archive(path: &Path, layer: &mut LayerWriter) -> Result<(), LayerError> {
-    let file = File::open(path).context("open", path)?;
+fn copy_archive(
+    inner: &SharedStores,
+    source: impl Read + Send,
+    layer: &mut LayerWriter,
+    refuse: impl FnOnce(UnpackError) -> LayerError,
+) -> Result<(), LayerError> {
     let mut write_error = None;
-    let checked = check_archive(file, layer, &mut write_error);
+    let checked = check_archive(source, layer, &mut write_error);
     // A failed write of the copy reaches the archive reader as a read error. It is checked first, so that it
     // is not reported as an invalid archive.
     if let Some(e) = write_error {
-        return Err(FsError::new("write the layer of", path, e).into());
+        return Err(FsError::new("write to", inner.content.root(), e).into());
     }
-    checked.map_err(|cause| LayerError::BadArchive(path.to_owned(), cause))
+    checked.map_err(refuse)
 }
 
 /// Copies the decompressed archive to `layer` and checks its entries. An error of `layer` is stored in
 /// `write_error`.
 fn check_archive(
-    file: File,
+    source: impl Read + Send,
     layer: &mut LayerWriter,
     write_error: &mut Option<io::Error>,
 ) -> Result<(), UnpackError> {
-    let uncompressed = decompress(file).map_err(ArchiveError::Read)?;
+    let uncompressed = decompress(source).map_err(ArchiveError::Read)?;
     let mut archive = ArchiveReader::new(Tee { source: uncompressed, copy: layer, size: 0, write_error });
     while let Some(entry) = archive.next_entry()? {
         check_name(&entry.path).map_err(|reason| UnpackError::entry(&entry.path, reason))?;

@@ -85,6 +85,9 @@ pub enum LayerError {
     /// The archive at this path cannot be imported.
     #[error("{path}: {1}", path = .0.display())]
     BadArchive(PathBuf, UnpackError),
+    /// The archive that a client has sent cannot be imported.
+    #[error("cannot import the archive: {0}")]
+    BadStream(UnpackError),
     /// The archive of `docker save` cannot be loaded.
     #[error(transparent)]
     Bundle(#[from] BundleError),

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use wharf_image::registry::RegistryError;
+use wharf_image::rootfs::file_copy::chunk_reader;
 use wharf_image::storage::snapshot::SnapshotKey;
 use wharf_image::{
     ImageConfig, ImageName, Images, ImagesOptions, ImportSource, ImportSpec, LayerPhase, ProgressEvent,
@@ -148,6 +149,26 @@ async fn imports_an_archive_unchanged() {
     let text = import("missing.tar").await.unwrap_err().to_string();
     assert!(text.contains("cannot open") && text.contains("missing.tar"), "{text}");
     assert!(directory.files("content/ingest").is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn imports_a_stream_only_if_it_is_complete() {
+    let directory = TestDirectory::new();
+    let images = open_images(&directory);
+    let tar = Archive::new().file("x", b"y").tar();
+    let import = async |is_complete: bool| {
+        let (sender, stream) = chunk_reader();
+        sender.send(Some(tar.clone().into())).await.unwrap();
+        if is_complete {
+            sender.send(None).await.unwrap();
+        }
+        drop(sender);
+        images.import(ImportSource::TarStream(stream), import_spec(), &name("app")).await
+    };
+    let text = import(false).await.unwrap_err().to_string();
+    assert!(text.starts_with("cannot import the archive: "), "{text}");
+    assert!(directory.files("content/ingest").is_empty());
+    assert_eq!(import(true).await.unwrap().chain_ids, [wharf_image::Digest::of(&tar)]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
