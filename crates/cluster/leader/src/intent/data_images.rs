@@ -60,7 +60,7 @@ fn may_have_data(state: &State, spec: &StackSpec) -> bool {
     let has_mounts = |spec: &ServiceSpec| !spec.template.container.mounts.is_empty();
     let mut image_mounts = state.volumes().filter_map(|volume| volume.image_mount.as_deref());
     spec.services.values().any(has_mounts)
-        || state.services().any(|service| *service.name.stack == *spec.name && has_mounts(&service.spec))
+        || state.services_of(&spec.name).any(|service| has_mounts(&service.spec))
         || image_mounts.any(|mount| *mount.service.stack == *spec.name)
 }
 

@@ -51,7 +51,7 @@ pub(super) struct Group<'a> {
     pub(super) precedence: i32,
     pub(super) turn: Turn,
     now: Timestamp,
-    /// Whether any node is cordoned. Only tasks without another node need to know.
+    /// True if any node is cordoned. Only tasks without another node need to know.
     has_cordon: OnceCell<bool>,
 }
 
