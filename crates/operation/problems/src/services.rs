@@ -256,12 +256,14 @@ fn find_paused_update(service: &Service, tasks: &[Task]) -> Option<Problem> {
         None => Some(offer_all_logs(&service.name)),
     };
     let mut remedies = Vec::from_iter(log);
-    if service.is_rollout_restart() {
+    let is_restart = service.is_rollout_restart();
+    if is_restart {
         remedies
             .push(offer_restart("Its settings have not changed. Remove the cause, and run:", &service.name));
     }
     remedies.push(offer_apply("Or correct the Compose file, and run:"));
-    let title = format!("The update of {} has stopped", service.name);
+    let title =
+        format!("The {} of {} has stopped", if is_restart { "restart" } else { "update" }, service.name);
     Some(Problem {
         since: rollout.since,
         ..describe(service, Kind::UpdateStopped, title, &rollout.message, remedies)

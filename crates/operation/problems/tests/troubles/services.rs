@@ -353,6 +353,7 @@ fn a_failed_restart_advises_no_undo() {
     let service = Service { template: 2, history, rollout, ..create_service() };
     let problem = find_service_problem(&service, &[], Timestamp(NOW)).unwrap();
     assert_eq!(list_commands(&problem)[1..], ["wharf restart shop/web", "wharf apply"]);
+    assert_eq!(problem.title, "The restart of shop/web has stopped");
 }
 
 #[test]
