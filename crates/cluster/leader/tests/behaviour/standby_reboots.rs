@@ -68,3 +68,14 @@ fn only_the_drain_of_a_reboot_keeps_a_standby() {
         assert_eq!(settle(&mut world), (writer, Some(third)));
     }
 }
+
+#[test]
+fn a_drain_after_an_abandoned_reboot_replaces_the_standby() {
+    let (mut world, writer, node) = start();
+    label(&mut world, node);
+    world.request(Command::DrainNode { node }).unwrap();
+    world.request(Command::SetAvailability { node, availability: Availability::Active }).unwrap();
+    world.request(Command::DrainNode { node }).unwrap();
+    let third = find_third_node(&world, [writer, node]);
+    assert_eq!(settle(&mut world), (writer, Some(third)));
+}

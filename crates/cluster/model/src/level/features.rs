@@ -513,4 +513,6 @@ impl Level {
     pub const SYSTEM_RESERVES: Level = Level::TENTH;
     /// An update changes a service between replicated and global.
     pub const MODE_CHANGES: Level = Level::TENTH;
+    /// The end of a drain removes the label of a reboot.
+    pub const REBOOT_ENDS_WITH_DRAIN: Level = Level::TENTH;
 }

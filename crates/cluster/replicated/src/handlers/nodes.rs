@@ -16,7 +16,7 @@ use crate::{
 use std::{collections::BTreeMap, sync::Arc};
 use wharf_model::{
     AuditEntry, Availability, INGRESS_NETWORK, Node, NodeDescription, NodeState, NodeStatus, NodeVolumes,
-    RUN_STACK, RefusedCopy, Volume, ids::NodeId, level::Level, local_name::is_created_on,
+    REBOOT_LABEL, RUN_STACK, RefusedCopy, Volume, ids::NodeId, level::Level, local_name::is_created_on,
 };
 
 /// Largest number of refused copies that a node remembers.
@@ -223,12 +223,22 @@ fn audit_availability(state: &State, id: NodeId, availability: Availability) -> 
 /// Sets the availability of a node. A drain takes all tasks at once, also if it was paced until now.
 pub(crate) fn set_availability(id: NodeId, availability: Availability) -> Handler<'static> {
     let audit = move |state: &State| audit_availability(state, id, availability);
-    Rules::for_admins(Level::FIRST, audit).with_effects(move |state| {
+    let handler = Rules::for_admins(Level::FIRST, audit).with_effects(move |state| {
         let node = find_node(state, id)?;
         if node.availability == availability && node.drain.as_ref().is_none_or(|drain| drain.is_hurried) {
             return Ok(Vec::new());
         }
         Ok(vec![Event::AvailabilityChanged { node: id, availability, is_paced: false }])
+    });
+    // Otherwise a later drain would look like a reboot, and keep the node as a standby.
+    handler.add_events(Level::REBOOT_ENDS_WITH_DRAIN, move |state| {
+        let ends_reboot =
+            |node: &&Arc<Node>| node.is_drained_for_reboot() && availability != Availability::Drained;
+        Vec::from_iter(state.node(id).filter(ends_reboot).map(|node| {
+            let mut labels = node.labels.clone();
+            labels.remove(REBOOT_LABEL);
+            Event::NodeLabelled { node: id, labels }
+        }))
     })
 }
 
