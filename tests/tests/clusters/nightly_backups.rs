@@ -133,6 +133,7 @@ fn a_host_path_keeps_its_backups_when_it_grows() {
     run_shell(&cluster, "echo first >/mail/first");
     let stand_in = cluster.wait_for_output("volume ls -o name", &["wiki_path."]).trim().to_owned();
     cluster.run_line("volume backup --stack wiki");
+    cluster.expect_refusal("volume snapshot --stack wiki", &format!("leaving out {stand_in}"));
 
     // Links are the cheapest way beyond the limit of 100,000 files.
     for number in 0..=100_000 {

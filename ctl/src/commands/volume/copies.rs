@@ -302,9 +302,7 @@ async fn find_volumes_of_stack(
     let volumes = into_volumes(client.get(&list_request(Kind::Volume)).await?).into_iter();
     // A stack also uses external volumes, and volumes that a user has created before it.
     let volumes = Vec::from_iter(volumes.filter(|volume| {
-        // A stand-in only serves the backups of a host path.
-        let has_part = !volume.is_stand_in || purpose != Purpose::Snapshot;
-        has_part && (volume.stack == stack || volume.used_by.iter().any(|user| is_of_stack(user, &stack)))
+        volume.stack == stack || volume.used_by.iter().any(|user| is_of_stack(user, &stack))
     }));
     // A file that leaves the times to the cluster has chosen no volumes, so all go to its repository.
     let has_policy = volumes.iter().any(|volume| {
@@ -383,6 +381,9 @@ fn find_reason_to_omit(volume: &Volume, stack: &str, purpose: Purpose) -> Option
     let spec = volume.spec.clone().unwrap_or_default();
     if volume.stack != stack && !volume.used_by.iter().all(|user| is_of_stack(user, stack)) {
         return Some("another stack uses it, too");
+    }
+    if purpose == Purpose::Snapshot && volume.is_stand_in {
+        return Some("it stands for an absolute path, which has backups but no snapshots");
     }
     // A CSI volume that exists in its driver can have snapshots, although it is not a directory of a node.
     if purpose == Purpose::Snapshot && volume.csi.as_ref().is_some_and(|csi| !csi.id.is_empty()) {
