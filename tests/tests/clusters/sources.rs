@@ -389,6 +389,22 @@ fn invalid_commits_do_not_change_the_stack() {
 }
 
 #[test]
+fn a_short_base_image_is_taken_from_the_registry_of_the_cluster() {
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
+    let server = GitServer::start(&cluster);
+    import_busybox(&cluster, "1");
+    cluster.run_ok(&["registry", "set", &cluster.registry_address(), "--cache"]);
+    // No server listens there.
+    cluster.run_line("registry set 127.0.0.1:1 --default");
+    let shop = server.create("shop");
+    let project = write_project("build: .", "mkdir /site", "");
+    let first = shop.commit(&[("compose.yaml", &project), ("Dockerfile", "FROM busybox:1\n")]);
+    let (url, token) = (server.http_url("shop"), server.token_file());
+    cluster.run_line(&format!("source add shop {url} --token-file {token} --interval 1s --detach"));
+    expect_result(&cluster, &first, "deployed");
+}
+
+#[test]
 fn a_tag_waits_for_approval() {
     let source = deploy_over_http();
     let HttpSource { shop, cluster, first, .. } = &source;

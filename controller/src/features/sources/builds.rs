@@ -13,11 +13,11 @@ use std::{
 };
 
 use tokio::sync::mpsc;
-use tonic::{Code, Status};
+use tonic::Code;
 
 use super::{
     AttemptError,
-    parser::{find_base_image, list_used_images},
+    parser::{check_replacement, find_base_image, list_used_images},
     project::{Checkout, MAX_POINTER_BYTES, refuse_pointer},
     shares::Share,
 };
@@ -28,13 +28,18 @@ use wharf_build::{
     },
     dockerfile::{MAX_DOCKERFILE_SIZE, RunNetwork},
     events::{Event, FailedOutput},
-    graph::NamedContext,
+    graph::{NamedContext, replace_image},
     ignore::IgnorePatterns,
     settings::{CacheMode, CommandSettings},
     upload::{ContextFiles, MissingSender, Upload},
     wire::{BuildRequest, Decoder, ImageOutput, Message},
 };
-use wharf_client::{Client, ErrorKind, Session, apply::Stack, decryption::Keys, images::list_images};
+use wharf_client::{
+    Client, ErrorKind, Session,
+    apply::Stack,
+    decryption::Keys,
+    images::{PreferredRegistry, Resolver, list_images},
+};
 use wharf_compose::{Build, BuildContext, BuildNetwork, Project, convert::read_content};
 use wharf_files::run_blocking;
 use wharf_identity::VaultKey;
@@ -48,7 +53,6 @@ use wharf_replicated::{
     state::State,
 };
 use wharf_units::format_utc;
-use wharf_units::text::quote_word;
 
 /// Inputs of the builds of one commit.
 pub(super) struct Builder<'a> {
@@ -212,6 +216,7 @@ impl Builder<'_> {
         let build = build.clone();
         let (dockerfile, files) = run_blocking(move || read_inputs(&checkout, &build)).await?;
         request.dockerfile = dockerfile;
+        self.prefer_own_images(&mut request).await?;
         // The inputs are the request and the files. Modification times are left out, because each checkout
         // has new times. For the same reason, `created` is set only afterwards.
         let entries = files.iter().flat_map(|files| {
@@ -231,6 +236,25 @@ impl Builder<'_> {
         (self.log)(format!("Building {pushed_name}\n").as_bytes());
         let digest = self.run_build(pushed_name.clone(), request, files).await?;
         Ok(BuiltImage { inputs_digest, image: format!("{pushed_name}@{digest}"), base_image })
+    }
+
+    /// Makes a short name, as in `FROM base`, mean the image in the cluster's registry if that has it. The node
+    /// would take it from the default registry, where it may be a stranger's.
+    async fn prefer_own_images(&self, request: &mut BuildRequest) -> Result<(), AttemptError> {
+        let Some(host) = find_image_store(self.state) else { return Ok(()) };
+        let default_registry = self.state.default_registry();
+        let preferred = PreferredRegistry { host, default_registry, built: BTreeSet::new() };
+        let _permit = self.share.files.acquire().await;
+        for image in list_used_images(request).await? {
+            let Some(own) = preferred.format_full_image_name(&image) else { continue };
+            let describe =
+                |cause| AttemptError::Transient(format!("cannot tell whether {own} exists: {cause}"));
+            if self.client.has_image(&own).await.map_err(describe)? {
+                check_replacement(request, &image, &own).await?;
+                replace_image(&mut request.contexts, &image, &own, NamedContext::Image);
+            }
+        }
+        Ok(())
     }
 
     /// Returns the request without its Dockerfile, secrets and time.
@@ -343,10 +367,6 @@ impl Builder<'_> {
             _ => AttemptError::Transient(error.message),
         });
         let Session { sender, frames } = session?;
-        let dockerfile = request.dockerfile.clone();
-        let advice =
-            advise_on_short_names(&used, self.state.default_registry(), find_image_store(self.state));
-        let advise = |line| if names_image(&dockerfile, line) { advice.clone() } else { None };
         // The node names the file contents that it lacks. `receive_result` passes them to the upload through
         // this channel.
         let (missing_sender, missing) = mpsc::channel(1);
@@ -360,48 +380,18 @@ impl Builder<'_> {
         };
         tokio::select! {
             Err(error) = upload.run(request, missing) => Err(AttemptError::transient(error)),
-            built = receive_result(frames, missing_sender, self.log, &advise) => built,
+            built = receive_result(frames, missing_sender, self.log) => built,
         }
     }
 }
 
-/// Returns the next step for a base image that the `default` registry does not deliver, if the user may have
-/// meant the cluster's `store`: a client looks for the images that a build has `used` in the registry of its
-/// context first.
-fn advise_on_short_names<'a>(
-    used: impl IntoIterator<Item = &'a String>,
-    default: &str,
-    store: Option<&str>,
-) -> Option<String> {
-    let store = store.filter(|store| *store != default)?;
-    let image = used.into_iter().find(|image| explicit_registry(image).is_none())?;
-    Some(format!(
-        "a source looks for a base image such as {image} in {default}; if it is in {store}, write its full name, \
-         or run: wharf registry set {} --default",
-        quote_word(store)
-    ))
-}
-
-/// Returns whether a line of a Dockerfile, counted from 1, can name an image to pull.
-fn names_image(dockerfile: &str, line: u64) -> bool {
-    let index = usize::try_from(line.saturating_sub(1)).unwrap_or(usize::MAX);
-    let mut words = dockerfile.lines().nth(index).unwrap_or_default().split_whitespace();
-    words.next().is_some_and(|instruction| instruction.eq_ignore_ascii_case("from"))
-        || words.any(|word| word.starts_with("--") && word.contains("from="))
-}
-
 /// Follows a build to its end, and returns the digest of its image. The error of a failed build has the last
-/// output of the step that has failed first, and what `advise` says about its line of the Dockerfile.
+/// output of the step that has failed first.
 async fn receive_result(
     mut frames: wharf_client::Frames,
     missing_sender: MissingSender,
     log: &(dyn Fn(&[u8]) + Sync),
-    advise: &(dyn Fn(u64) -> Option<String> + Sync),
 ) -> Result<String, AttemptError> {
-    let add_advice = |text: String, status: &Status| match v1::Cause::read(status).line.and_then(advise) {
-        Some(advice) => format!("{}\n{advice}", text.trim_end()),
-        None => text,
-    };
     let mut decoder = Decoder::default();
     let mut missing = Vec::new();
     let mut output = FailedOutput::default();
@@ -415,12 +405,9 @@ async fn receive_result(
             // Only these codes mean that the commit is at fault. Other errors, such as a lost node or a
             // registry that refuses the image, are transient.
             Err(status) if matches!(status.code(), Code::InvalidArgument | Code::PermissionDenied) => {
-                let details = add_advice(output.describe(status.message()), &status);
-                return Err(AttemptError::invalid("the build has failed", details));
+                return Err(AttemptError::invalid("the build has failed", output.describe(status.message())));
             }
-            Err(status) => {
-                return Err(AttemptError::Transient(add_advice(status.message().to_owned(), &status)));
-            }
+            Err(status) => return Err(AttemptError::Transient(status.message().to_owned())),
         }
         while let Some(message) = decoder.next().map_err(AttemptError::permanent)? {
             match message {
@@ -510,18 +497,4 @@ fn list_context(
         }
     }
     Ok(ContextFiles { name, root, manifest })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_missing_base_image_names_the_setting_of_the_default_registry() {
-        let advise = |image: &str| advise_on_short_names(&[image.to_owned()], "docker.io", Some("own:5000"));
-        assert!(advise("python:3").unwrap().ends_with("wharf registry set own:5000 --default"));
-        assert_eq!(advise("docker.io/library/python:3"), None);
-        let dockerfile = "from python:3\nRUN curl docker.io\nCOPY --from=tools /a /a\n";
-        assert_eq!([1, 2, 3, 4].map(|line| names_image(dockerfile, line)), [true, false, true, false]);
-    }
 }

@@ -31,6 +31,8 @@ enum Question {
     Build(Box<BuildRequest>),
     /// On which image is this build based?
     Base(Box<BuildRequest>),
+    /// Can the second image replace the first in this build?
+    Replacement(Box<BuildRequest>, String, String),
 }
 
 /// Images of a build (empty for a project), or the summary and the details of why the files are invalid.
@@ -62,6 +64,12 @@ fn answer_question(question: Question) -> io::Result<Answer> {
             .find_base_image()
             .map(BTreeSet::from_iter)
             .map_err(|error| AttemptError::invalid("the Dockerfile is invalid", error)),
+        Question::Replacement(request, image, replacement) => request
+            .create_graph()
+            .map_err(|error| error.to_string())
+            .and_then(|graph| graph.check_replacement(&image, &replacement))
+            .map(|()| BTreeSet::new())
+            .map_err(|error| AttemptError::invalid("the Dockerfile is invalid", error)),
     };
     Ok(result.map_err(|error| error.to_parts()))
 }
@@ -86,6 +94,16 @@ pub(super) async fn list_used_images(request: &BuildRequest) -> Result<BTreeSet<
 /// Returns the image on which a build is based; empty for `scratch`.
 pub(super) async fn find_base_image(request: &BuildRequest) -> Result<String, AttemptError> {
     Ok(ask(&Question::Base(Box::new(request.clone())), "Dockerfile").await?.pop_first().unwrap_or_default())
+}
+
+/// Checks that a named context for `image` would replace nothing else in a build.
+pub(super) async fn check_replacement(
+    request: &BuildRequest,
+    image: &str,
+    replacement: &str,
+) -> Result<(), AttemptError> {
+    let question = Question::Replacement(Box::new(request.clone()), image.to_owned(), replacement.to_owned());
+    ask(&question, "Dockerfile").await.map(drop)
 }
 
 /// Runs the parser. `subject` names the parsed file in errors. A timeout counts as a reached limit.

@@ -43,6 +43,21 @@ pub enum NamedContext {
     Image(String),
 }
 
+/// Changes the named `contexts` so that a build uses `replacement` wherever it names `image`. `wrap` turns an
+/// image into a context. [`BuildGraph::check_replacement`] says whether this is safe.
+pub fn replace_image<C: PartialEq>(
+    contexts: &mut BTreeMap<String, C>,
+    image: &str,
+    replacement: &str,
+    wrap: fn(String) -> C,
+) {
+    let original = wrap(image.to_owned());
+    for context in contexts.values_mut().filter(|context| **context == original) {
+        *context = wrap(replacement.to_owned());
+    }
+    contexts.entry(image.to_owned()).or_insert_with(|| wrap(replacement.to_owned()));
+}
+
 impl GraphOptions {
     /// Returns the default options for this machine.
     pub fn host() -> Self {
@@ -339,6 +354,20 @@ impl BuildGraph {
             }
         }
         images
+    }
+
+    /// Checks that [`replace_image`] would replace only the image.
+    ///
+    /// # Errors
+    /// If a stage has the image's name.
+    pub fn check_replacement(&self, image: &str, replacement: &str) -> Result<(), String> {
+        let name = image.strip_suffix(":latest").unwrap_or(image);
+        if self.stages.iter().any(|stage| stage.label.eq_ignore_ascii_case(name)) {
+            return Err(format!(
+                "a stage and the image {replacement} are both called {name}: rename the stage, or write the image with its registry"
+            ));
+        }
+        Ok(())
     }
 
     /// Adds a stage, and all stages that it depends on, to the stages to build.

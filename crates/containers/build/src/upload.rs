@@ -69,7 +69,11 @@ impl BuildRequest {
         Ok(self.create_graph()?.find_base_image().map(str::to_owned))
     }
 
-    fn create_graph(&self) -> Result<BuildGraph, DockerfileError> {
+    /// Returns the stages of the build for its first platform.
+    ///
+    /// # Errors
+    /// If the Dockerfile is invalid.
+    pub fn create_graph(&self) -> Result<BuildGraph, DockerfileError> {
         let options = GraphOptions {
             args: self.args.clone(),
             target: self.target.clone(),

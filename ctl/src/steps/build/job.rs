@@ -15,7 +15,7 @@ use std::{
 use wharf_build::{
     context::scan::{self, DigestCache},
     dockerfile::{self, DockerfileError},
-    graph::{BuildGraph, GraphOptions, NamedContext},
+    graph::{BuildGraph, GraphOptions, NamedContext, replace_image},
     settings::{CacheMode, CommandSettings},
     upload::ContextFiles,
     wire::{BuildRequest, ImageOutput},
@@ -129,20 +129,8 @@ impl Job {
             if !exists {
                 continue;
             }
-            // The user's named contexts can refer to the image too.
-            for source in self.contexts.values_mut() {
-                if matches!(source, ContextSource::Image(given) if *given == image) {
-                    *source = ContextSource::Image(in_user_registry.clone());
-                }
-            }
-            // The new context would also replace a stage with the same name, so such a stage is an error.
-            let name = image.strip_suffix(":latest").unwrap_or(&image);
-            if graph.stages.iter().any(|stage| stage.label.eq_ignore_ascii_case(name)) {
-                return Err(Failure::failed(format!(
-                    "a stage and the image {in_user_registry} are both called {name}: rename the stage, or write the image with its registry"
-                )));
-            }
-            self.contexts.entry(image).or_insert(ContextSource::Image(in_user_registry));
+            graph.check_replacement(&image, &in_user_registry).map_err(Failure::failed)?;
+            replace_image(&mut self.contexts, &image, &in_user_registry, ContextSource::Image);
         }
         Ok(())
     }
