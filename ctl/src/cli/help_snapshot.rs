@@ -10,7 +10,7 @@ const INTRODUCTION: &str = "# Commands
 <!-- Generated from ctl/src/cli. UPDATE_EXPECT=1 cargo test -p wharf-ctl --bin wharf rewrites this page. -->
 
 This page has the text of `wharf COMMAND --help` for each command. Every command also accepts `--help` and the global
-options of [`wharf`](#wharf). [The client](client.md) explains names, contexts and output formats.
+options of [`wharf`](#wharf). [The client](client.md) explains contexts and output formats.
 ";
 
 /// The two forms of the option that every command has.
