@@ -213,8 +213,12 @@ impl Session {
         };
         // Restores the mode of the terminal before any message is printed.
         drop(options.terminal);
-        if options.is_command && ended.as_ref().is_err_and(Failure::is_broken_pipe) {
-            self.send_broken_pipe().await;
+        if ended.as_ref().is_err_and(Failure::is_broken_pipe) {
+            if options.is_command {
+                self.send_broken_pipe().await;
+            }
+            // Code 0 would tell a script that the remote process has succeeded.
+            return Err(Failure::exit(128 + SignalKind::pipe().as_raw_value()));
         }
         match ended? {
             Some(ended) => check_exit(&ended),

@@ -238,7 +238,7 @@ fn check_signals(cluster: &Cluster) {
         .expect("the output is a pipe")
         .read_exact(&mut output)
         .expect("read the first output");
-    endless.wait().expect("wait for the client");
+    assert_eq!(endless.wait().expect("wait for the client").code(), Some(141));
     wait_for("the endless command ends", 30, || find_processes("yes 5858").is_empty().then_some(()));
 
     // Signals are delivered even if the command does not read its input.
