@@ -56,6 +56,7 @@ print_facts() {
     echo "time=$(date +%s)"
     echo "hostname=$(uname -n)"
     echo "boot=$(cat /proc/sys/kernel/random/boot_id)"
+    read_option registry standby-for | sed 's/^/registry_name=/'
     echo "system=$(uname -s)"
     echo "kernel=$(uname -r)"
     echo "bits=$(getconf LONG_BIT)"

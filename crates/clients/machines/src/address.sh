@@ -18,7 +18,6 @@ print_address_facts() {
     echo "had_address=$(cat "$data/agent/advertised-address")"
     sed 's/^/former_address=/' "$former_addresses"
     read_option registry advertise | tr , '\n' | sed 's/:[0-9]*$//; s/^/registry_host=/'
-    read_option registry standby-for | sed 's/^/registry_name=/'
 }
 
 # replace_in_option ROLE NAME NEW OLD...: replaces addresses in the value of an option, which can be a list with ports.

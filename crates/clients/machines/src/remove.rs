@@ -45,7 +45,7 @@ use tokio::time::{Instant, sleep};
 use wharf_client::{removals::list_losses, rollout::is_final};
 use wharf_model::{NodeState, ids::Timestamp};
 use wharf_proto::v1::{
-    Controller, GetRequest, Kind, Loss, LossKind, Node, NodeRemoval, RemoveControllerRequest,
+    Controller, GetRequest, Kind, Loss, LossKind, Node, NodeRemoval, Registry, RemoveControllerRequest,
     StrandedService, Volume, plan_removal_request::Target,
 };
 use wharf_units::text::clean_message_line;
@@ -121,9 +121,9 @@ pub async fn remove(
         .and_then(|node| node.description.as_ref())
         .map(|found| format!("{}:{}", found.address, REGISTRY_PORT.number))
         .unwrap_or_default();
-    let is_replicated = has_registry && has_other_replica(client, &registry_address).await?;
+    let is_replicated = has_registry && has_other_replica(client, &registry_address, facts).await?;
     if is_replicated {
-        print_sentence(&format!("registry at {registry_address}: stop; another machine has all its images"))?;
+        print_sentence(&format!("{}: stop its registry; another machine has all its images", shell.name))?;
     } else if has_registry {
         losses.push("the registry stops, and nodes can no longer pull its images; start another one first (docs/registry.md)".to_owned());
     }
@@ -168,7 +168,7 @@ pub async fn remove(
         }
         // A second run would no longer know the addresses, so this precedes the steps that can fail.
         close_firewalls(host.as_ref(), &remaining_members).await;
-        if is_replicated && !args.force && !has_other_replica(client, &registry_address).await? {
+        if is_replicated && !args.force && !has_other_replica(client, &registry_address, facts).await? {
             return Err(Failure::failed("no other machine has all images any more; see wharf registry ls"));
         }
         if let Some(id) = facts.find_id(REGISTRY) {
@@ -276,17 +276,26 @@ async fn remove_controller(client: &Client, controller: &Controller) -> Result<(
 
 /// Returns whether the images survive without the registry at `address`. The cluster's registry must answer,
 /// and `address` must be either a standby, or the primary of a standby that has all images.
-async fn has_other_replica(client: &Client, address: &String) -> Result<bool> {
+async fn has_other_replica(client: &Client, address: &String, facts: &Facts) -> Result<bool> {
     for registry in Registries::fetch(client).await?.list() {
         let is_primary_with_standby = registry.primary == *address && !registry.standbys.is_empty();
         if is_primary_with_standby
             || registry.standbys.contains(address)
             || registry.standbys_behind.contains(address)
+            || follows_another_primary(facts, registry)
         {
             return Ok(check_registry(client, &registry.host).await.is_ok());
         }
     }
     Ok(false)
+}
+
+/// Returns whether the machine is a standby of `registry` by its settings. The cluster no longer lists a
+/// standby that was lost, and knows no address of a machine whose node was removed.
+fn follows_another_primary(facts: &Facts, registry: &Registry) -> bool {
+    let primary = registry.replica_identities.get(&registry.primary);
+    facts.has("registry_name", &registry.host)
+        && primary.is_some_and(|id| facts.find_id(REGISTRY) != Some(id))
 }
 
 /// Returns why the machine must stay, even with `--force`. `word` is the user's name for it (a node or an SSH
@@ -491,6 +500,18 @@ async fn wait_for_csi_volumes(client: &Client, node: &Node, wait_timeout: Durati
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_standby_that_the_cluster_has_dropped_is_not_needed() {
+        let primary = "10.0.0.1:5000".to_owned();
+        let replica_identities = [(primary.clone(), "m1".to_owned())].into();
+        let registry = Registry { host: primary.clone(), primary, replica_identities, ..Registry::default() };
+        let follows =
+            |facts, id| follows_another_primary(&Facts::example(facts, &[(REGISTRY, id)]), &registry);
+        assert!(follows("registry_name=10.0.0.1:5000", "m2"));
+        assert!(!follows("registry_name=10.0.0.1:5000", "m1"), "it has taken over");
+        assert!(!follows("installation=deb", "m2"), "it is a registry of its own");
+    }
 
     #[test]
     fn a_removal_never_risks_the_majority_or_hits_another_machine() {
