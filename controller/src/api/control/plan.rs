@@ -1,10 +1,13 @@
 //! Gives the calls of clients to `features::plans`.
 
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::compose;
 use crate::{
-    access::{Call, audit::describe_command},
+    access::{
+        Call,
+        audit::{describe, describe_command},
+    },
     core::propose::Committed,
     features::{
         plans::{self, Change, NodeImages},
@@ -13,7 +16,7 @@ use crate::{
     },
     leader::dispatcher::require_sessions,
 };
-use wharf_model::ids::RequestId;
+use wharf_model::{AuditEntry, ids::RequestId};
 use wharf_proto::v1::{
     NodeLossPlan, PlanNodeLossRequest, PlanStackRequest, PlanStackResponse, PlannedOmission,
 };
@@ -32,7 +35,15 @@ pub(super) async fn plan_stack(
     if let Some(operation) = &request.operation {
         return Box::pin(plans::plan_operation(&requester, &images, &state, operation)).await;
     }
-    plans::plan_stack(&requester, &images, &state, request).await
+    let stack = request.spec.as_ref().or(request.changes.as_ref()).map(|spec| spec.name.clone());
+    plans::plan_stack(&requester, &images, &state, request).await.map_err(|status| match stack {
+        // A refused apply ends at its plan, so this is its only entry in the audit log.
+        Some(stack) if status.code() == Code::PermissionDenied => {
+            let entry = describe("stack.plan", stack.as_str());
+            call.record_failure(AuditEntry { stack, ..entry }, status)
+        }
+        _ => status,
+    })
 }
 
 /// Returns what the loss of nodes would do: now, or after the request's stack has been applied.
