@@ -110,6 +110,7 @@ fn the_volume_of_a_lost_node_is_restored_and_an_empty_one_gets_no_backup() {
     let removed = cluster.run(&["node", "rm", "a1", "--force", "--yes"]);
     let printed = String::from_utf8_lossy(&removed.stderr);
     assert!(printed.contains("The last backup of shop_data is") && !printed.contains("move"), "{removed:?}");
+    assert!(printed.contains("may still serve clients"), "{printed}");
     let has_remedy =
         |text: &String| text.contains("wharf volume restore shop_data --backup latest --node a2");
     let status = wait_until("the problem names the restore", 60, || cluster.read_status("shop"), has_remedy);

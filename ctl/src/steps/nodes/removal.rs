@@ -9,9 +9,10 @@ use crate::{
     steps::losses::report_nodes,
 };
 use std::collections::BTreeMap;
+use wharf_model::NodeState;
 use wharf_proto::{
     history::describe_lost_history,
-    v1::{Kind, RemoveNodeRequest},
+    v1::{Kind, Node, RemoveNodeRequest},
 };
 
 /// Way in which a node leaves the cluster.
@@ -43,7 +44,14 @@ pub(crate) async fn announce(
         eprintln!("{}", describe_lost_history(node));
         // A replacement takes over the label of trust.
         if matches!(departure, Departure::Removal { .. }) {
-            warn_of_loss(&into_nodes(client.get(&list_request(Kind::Node)).await?), node);
+            let all = into_nodes(client.get(&list_request(Kind::Node)).await?);
+            warn_of_loss(&all, node);
+            let is_named = |other: &&Node| other.name == *node || other.id == *node;
+            if all.iter().filter(is_named).any(|other| other.state() == Some(NodeState::Down)) {
+                eprintln!(
+                    "warning: the containers and the proxy of {node} may still serve clients; switch its machine off"
+                );
+            }
         }
         warn_if_registry_stays(client, node).await;
     }
