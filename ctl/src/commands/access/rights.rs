@@ -43,7 +43,7 @@ fn print_all_actions(rights: &Rights) -> Result<()> {
         } else if rights.is_admin() {
             "*".to_owned()
         } else {
-            "-".to_owned()
+            "(not allowed)".to_owned()
         };
         table.add_row(vec![
             action.name().to_owned(),

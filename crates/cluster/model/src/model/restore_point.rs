@@ -265,7 +265,9 @@ impl fmt::Display for ReturnObstacle {
             ReturnObstacle::ClientsAdmitted => f.write_str("clients may have written since the update"),
             ReturnObstacle::Recovered => f.write_str("the cluster was recovered during the update"),
             ReturnObstacle::IsUndo => f.write_str("the cluster never rolls an undo back"),
-            ReturnObstacle::OwnBuild => f.write_str("an own build holds no clients back"),
+            ReturnObstacle::OwnBuild => {
+                f.write_str("clients may have written during the update of your own build")
+            }
             ReturnObstacle::Undeclared(name) => write!(f, "{name} has data, and is not in depends_on"),
             ReturnObstacle::NoEarlierVersion => f.write_str("the stack has no earlier version"),
             ReturnObstacle::Unwritten => f.write_str("no write was known when the update began"),
