@@ -118,7 +118,7 @@ async fn changes_refusals_and_secrets_are_recorded_through_a_follower() {
         };
         assert_eq!(viewer.remove_stack(removal).await.unwrap_err().code(), Code::PermissionDenied);
     }
-    let spec = Some(v1::StackSpec { name: "shop".to_owned(), ..create_web_stack(1) });
+    let spec = Some(v1::StackSpec { name: "blog".to_owned(), ..create_web_stack(1) });
     let plan = viewer.plan_stack(v1::PlanStackRequest { spec, ..Default::default() }).await;
     assert_eq!(plan.unwrap_err().code(), Code::PermissionDenied);
     assert_eq!(read(&alice, ReadAuditRequest::default()).await.unwrap_err().code(), Code::PermissionDenied);
@@ -154,7 +154,7 @@ async fn changes_refusals_and_secrets_are_recorded_through_a_follower() {
         (&own, "secret.store", "run", "password", "done", 1),
         (&own, "cluster.backup", "", "", "allowed", 1),
         ("alice", "stack.remove", "shop", "shop", "refused", 20),
-        ("alice", "stack.plan", "shop", "shop", "refused", 1),
+        ("alice", "stack.plan", "blog", "blog", "refused", 1),
         ("alice", "call", "", "ReadAudit", "refused", 1),
         ("", "join", "", "agent", "refused", 1),
     ];
@@ -183,7 +183,7 @@ async fn changes_refusals_and_secrets_are_recorded_through_a_follower() {
     );
     let selected =
         read(&admin, ReadAuditRequest { user: "alice".to_owned(), ..Default::default() }).await.unwrap();
-    assert_eq!(selected.iter().map(|entry| entry.count).sum::<u32>(), 21, "each refusal is recorded once");
+    assert_eq!(selected.iter().map(|entry| entry.count).sum::<u32>(), 22, "each refusal is recorded once");
     let newest =
         read(&admin, ReadAuditRequest { stack: "shop".to_owned(), tail: Some(1), ..Default::default() })
             .await

@@ -333,7 +333,8 @@ fn a_slow_reader_blocks_the_command_without_using_memory() {
 fn check_output_in_flight(cluster: &Cluster) {
     let mut command = cluster.client_command(&["exec", TASK, "dd", "if=/dev/zero", "bs=64k", "count=1717"]);
     let mut client = command.stdout(Stdio::piped()).spawn().expect("start the client");
-    let find_command = || find_processes("dd if=/dev/zero bs=64k count=1717").first().copied();
+    // BusyBox splits the arguments in place.
+    let find_command = || find_processes("dd if /dev/zero bs 64k count 1717").first().copied();
     let pid = wait_for("the command runs", 30, find_command);
     let count_written = || -> u64 {
         let counters = fs::read_to_string(format!("/proc/{pid}/io")).expect("the command still runs");
