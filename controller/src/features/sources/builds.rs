@@ -238,8 +238,8 @@ impl Builder<'_> {
         Ok(BuiltImage { inputs_digest, image: format!("{pushed_name}@{digest}"), base_image })
     }
 
-    /// Makes a short name, as in `FROM base`, mean the image in the cluster's registry if that has it. The node
-    /// would take it from the default registry, where it may be a stranger's.
+    /// Makes a short name, as in `FROM base`, mean the image in the cluster's registry if that has it. The
+    /// node would take it from the default registry, where it may be a stranger's.
     async fn prefer_own_images(&self, request: &mut BuildRequest) -> Result<(), AttemptError> {
         let Some(host) = find_image_store(self.state) else { return Ok(()) };
         let default_registry = self.state.default_registry();

@@ -16,6 +16,8 @@
 //!
 //! Standalone containers appear as services of the stack [`RUN_STACK`].
 
+mod rollouts;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -23,7 +25,7 @@ use wharf_model::{DesiredState, RUN_STACK, RolloutState, TaskState, ids::Timesta
 use wharf_proto::{
     display::{format_bytes, format_ports},
     remedies::RemedyKind,
-    v1::{Event, Problem, Remedy, Rollout, Service, Task},
+    v1::{Event, Problem, Remedy, Service, Task},
 };
 
 use crate::{
@@ -37,11 +39,15 @@ use crate::{
     },
     memory::find_lack_of_memory,
     problem::{
-        advise, create_problem, find_logged_task, offer, offer_all_logs, offer_apply, offer_log,
-        offer_restart, offer_rollback, offer_task_log,
+        advise, create_problem, find_logged_task, offer, offer_apply, offer_restart, offer_rollback,
+        offer_task_log,
     },
     registries::find_failed_registry,
     repaired_updates::find_repaired_update,
+};
+use rollouts::{
+    find_automatic_rollback, find_canary_deadline, find_open_rollback, find_paused_update,
+    find_waiting_canary,
 };
 
 /// Time for which a task may start or wait before that is a problem. It is also the shortest time for which a
@@ -49,8 +55,6 @@ use crate::{
 pub const SETTLING_TIME: Duration = Duration::from_secs(60);
 /// Time for which an automatic rollback is shown.
 pub const ROLLBACK_RETENTION: Duration = Duration::from_secs(24 * 3600);
-/// Time after the planned end of a canary phase at which the update is reported as waiting for a decision.
-const CANARY_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
 /// Returns the services that may have a problem, so that a client needs to fetch only their tasks. A task in
 /// a crash loop runs now and then, so recent events about ended tasks also make a service a suspect.
@@ -245,49 +249,6 @@ fn describe(service: &Service, kind: Kind, title: String, reason: &str, remedies
     )
 }
 
-fn find_paused_update(service: &Service, tasks: &[Task]) -> Option<Problem> {
-    let rollout = service.rollout.as_ref().filter(|rollout| {
-        matches!(rollout.state(), Some(RolloutState::Paused | RolloutState::RollbackPaused))
-    })?;
-    let log = match find_last_failure(service, tasks) {
-        Some(task) => offer_log_if_started(task),
-        // A service that was scaled to zero while idle has no task left, so the logs of its removed tasks are
-        // offered.
-        None => Some(offer_all_logs(&service.name)),
-    };
-    let mut remedies = Vec::from_iter(log);
-    let is_restart = service.is_rollout_restart();
-    if is_restart {
-        remedies
-            .push(offer_restart("Its settings have not changed. Remove the cause, and run:", &service.name));
-    }
-    remedies.push(offer_apply("Or correct the Compose file, and run:"));
-    let title =
-        format!("The {} of {} has stopped", if is_restart { "restart" } else { "update" }, service.name);
-    Some(Problem {
-        since: rollout.since,
-        ..describe(service, Kind::UpdateStopped, title, &rollout.message, remedies)
-    })
-}
-
-/// Returns the time from which the canary of a service has waited too long for requests or for a user.
-fn find_canary_deadline(service: &Service) -> Option<Timestamp> {
-    let rollout = service.rollout.as_ref().filter(|rollout| rollout.canary)?;
-    Some(Timestamp(rollout.started).plus_millis(service.spec.as_ref()?.canary?.duration).plus(CANARY_TIMEOUT))
-}
-
-fn find_waiting_canary(service: &Service, now: Timestamp) -> Option<Problem> {
-    let since = find_canary_deadline(service).filter(|deadline| *deadline < now)?;
-    let name = &service.name;
-    let remedies = vec![advise("Or let it continue:", &["rollout", "promote", name])];
-    let title = format!("The update of {name} waits for a decision");
-    let reason = &service.rollout.as_ref()?.message;
-    Some(Problem {
-        since: since.0,
-        ..create_problem(Kind::UpdateStopped, name, Severity::Warning, title, reason, remedies)
-    })
-}
-
 /// Finds a service for whose current template the scheduler finds no node.
 fn find_missing_node(service: &Service) -> Option<Problem> {
     // Tasks that wait for a dependency have no node either, but `find_long_wait` reports that.
@@ -404,26 +365,6 @@ fn find_slow_start(service: &Service, tasks: &[Task], now: Timestamp) -> Option<
     Some(Problem { since: task.since, ..problem })
 }
 
-/// Returns an automatic rollback that no user has accepted, and the time until which it is listed. That time
-/// is the same for all services that were rolled back together.
-fn find_open_rollback(service: &Service) -> Option<(&Rollout, Timestamp)> {
-    let rollout = service.rollout.as_ref().filter(|rollout| rollout.automatic && !rollout.accepted)?;
-    Some((rollout, Timestamp(rollout.started).plus(ROLLBACK_RETENTION)))
-}
-
-fn find_automatic_rollback(service: &Service, now: Timestamp) -> Option<Problem> {
-    let (rollout, _) = find_open_rollback(service).filter(|(_, until)| now < *until)?;
-    let Rollout { failed_task, failed_service, message, .. } = rollout;
-    let mut remedies = Vec::from_iter((!failed_task.is_empty()).then(|| offer_log(failed_task)));
-    remedies.push(offer_apply("Correct the cause or undo the change, and run:"));
-    let title = format!("The update of {} was rolled back", service.name);
-    Some(Problem {
-        since: rollout.since,
-        dependencies: Vec::from_iter((!failed_service.is_empty()).then(|| failed_service.clone())),
-        ..describe(service, Kind::UpdateRolledBack, title, message, remedies)
-    })
-}
-
 /// Returns the task with the current template that has failed most recently.
 fn find_last_failure<'a>(service: &Service, tasks: &'a [Task]) -> Option<&'a Task> {
     tasks
@@ -454,7 +395,7 @@ mod tests {
     use super::*;
     use crate::crash_loops::FAILURE_WINDOW;
     use wharf_model::ids::to_millis;
-    use wharf_proto::v1::ContainerState;
+    use wharf_proto::v1::{ContainerState, Rollout};
 
     const NOW: Timestamp = Timestamp(100 * 60_000);
 
